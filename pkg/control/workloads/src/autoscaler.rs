@@ -52,8 +52,16 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
 
     let reference = &autoscaler.spec.scale_target_ref;
     if let Some(kind) = scalable_kind(reference) {
-        if let Some((meta, size)) = target(view, autoscaler, kind) {
-            enforce_limits(autoscaler, size, Workload::Watched(kind, meta), now, &mut outcome);
+        let key = ObjectKey::new(&autoscaler.meta.key.namespace, &reference.name);
+        match view.scale_of(kind, &key) {
+            Some((meta, _)) if meta.undecodable.is_some() => {}
+            Some((meta, size)) => {
+                enforce_limits(autoscaler, size, Workload::Watched(kind, meta), now, &mut outcome)
+            }
+            None => {
+                let reason = format!("{} {:?} not found", reference.kind, reference.name);
+                report_unknown_scale(autoscaler, &reason, now, &mut outcome);
+            }
         }
         return outcome;
     }
@@ -70,19 +78,20 @@ pub(crate) fn plan(view: &View, autoscaler: &Autoscaler, now: Timestamp) -> Outc
             let workload = Workload::Custom(&target, scale);
             enforce_limits(autoscaler, scale.replicas, workload, now, &mut outcome);
         }
-        Some(Err(reason)) => {
-            let message =
-                format!("the HPA controller was unable to get the target's current scale: {reason}");
-            let mut status = autoscaler.status.clone();
-            let condition = Condition::new("AbleToScale", false, "FailedGetScale", message, now);
-            status::set(&mut status.conditions, condition);
-            update_status(autoscaler, &status, &mut outcome);
-        }
+        Some(Err(reason)) => report_unknown_scale(autoscaler, &reason.to_string(), now, &mut outcome),
         None => {}
     }
 
     outcome.scales.insert(target);
     outcome
+}
+
+fn report_unknown_scale(autoscaler: &Autoscaler, reason: &str, now: Timestamp, outcome: &mut Outcome) {
+    let message = format!("the HPA controller was unable to get the target's current scale: {reason}");
+    let mut status = autoscaler.status.clone();
+    let condition = Condition::new("AbleToScale", false, "FailedGetScale", message, now);
+    status::set(&mut status.conditions, condition);
+    update_status(autoscaler, &status, outcome);
 }
 
 fn enforce_limits(
@@ -125,7 +134,10 @@ fn enforce_limits(
 
     let condition = Condition::new("ScalingActive", false, "NoMetrics", NO_METRICS, now);
     status::set(&mut status.conditions, condition);
-    status::remove(&mut status.conditions, "AbleToScale");
+
+    let message = "the HPA controller was able to get the target's current scale";
+    let condition = Condition::new("AbleToScale", true, "SucceededGetScale", message, now);
+    status::set(&mut status.conditions, condition);
     update_status(autoscaler, &status, outcome);
 }
 
@@ -144,17 +156,6 @@ fn scalable_kind(target: &Target) -> Option<Kind> {
     Kind::from_reference(&target.api_version, &target.kind).filter(|kind| kind.is_scalable())
 }
 
-/// The workload to scale, and its current size.
-fn target<'a>(view: &'a View, autoscaler: &Autoscaler, kind: Kind) -> Option<(&'a Meta, i32)> {
-    let target = &autoscaler.spec.scale_target_ref;
-    let key = ObjectKey::new(&autoscaler.meta.key.namespace, &target.name);
-    let (meta, size) = view.scale_of(kind, &key)?;
-    if meta.undecodable.is_some() {
-        return None;
-    }
-    Some((meta, size))
-}
-
 #[cfg(test)]
 mod tests {
     use crate::simulation::Simulation;
@@ -163,6 +164,32 @@ mod tests {
 
     fn size(cluster: &Simulation) -> Option<i64> {
         cluster.get(Kind::Deployment, "web")["spec"]["replicas"].as_i64()
+    }
+
+    #[test]
+    fn a_missing_target_is_reported_until_it_exists() {
+        let kind = Kind::HorizontalPodAutoscaler;
+        let mut cluster = Simulation::new();
+        let target = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web"});
+        cluster.create(
+            kind,
+            json!({"metadata": {"name": "web"}, "spec": {"scaleTargetRef": target}}),
+        );
+        cluster.settle();
+        assert_eq!(
+            cluster.get(kind, "web")["status"]["conditions"][0]["reason"],
+            "FailedGetScale"
+        );
+
+        cluster.create(
+            Kind::ReplicaSet,
+            json!({"metadata": {"name": "web"}, "spec": {"replicas": 0}}),
+        );
+        cluster.settle();
+        assert_eq!(
+            cluster.get(kind, "web")["status"]["conditions"][1]["reason"],
+            "SucceededGetScale"
+        );
     }
 
     #[test]

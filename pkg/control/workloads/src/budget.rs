@@ -50,10 +50,13 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
     });
     let current_healthy = count::from_len(healthy.count());
 
-    let (expected, failure) = match expected_counts(view, budget, &pods, &mut outcome) {
-        Ok(expected) => (expected, None),
+    let expected = match expected_counts(view, budget, &pods, &mut outcome) {
+        Ok(expected) => expected,
         Err(UnknownScale::NotReadYet) => return outcome,
-        Err(UnknownScale::Failed(reason)) => (ExpectedCounts::default(), Some(reason)),
+        Err(UnknownScale::Failed(reason)) => {
+            forbid_disruptions(budget, reason, now, &mut outcome);
+            return outcome;
+        }
     };
 
     let surplus = if expected.pods > 0 {
@@ -69,23 +72,55 @@ pub(crate) fn plan(view: &View, budget: &Budget, now: Timestamp) -> Outcome {
         expected_pods: expected.pods,
         observed_generation: budget.meta.generation,
         disrupted_pods,
-        conditions: conditions(budget, surplus > 0, failure.clone(), now),
+        conditions: conditions(budget, surplus > 0, None, now),
     };
 
-    if let Some(patch) = difference(&budget.status, &status) {
-        // Evictions change the same status, so a plan based on a stale one must not undo them.
-        outcome.add(Operation::conditional_status(
-            Kind::PodDisruptionBudget,
-            &budget.meta,
-            patch,
-        ));
-        if let Some(reason) = failure {
-            let message = format!("Failed to calculate the number of expected pods: {reason}");
-            outcome.add(Operation::warning("CalculateExpectedPodCountFailed", message));
-        }
+    if let Some(write) = write_status(budget, &status) {
+        outcome.add(write);
+        report_unmanaged_pods(budget, &pods, &mut outcome);
     }
-
     outcome
+}
+
+/// Evictions change the same status, so a plan based on a stale one must not undo them.
+fn write_status(budget: &Budget, status: &Status) -> Option<Operation> {
+    let patch = difference(&budget.status, status)?;
+    Some(Operation::conditional_status(
+        Kind::PodDisruptionBudget,
+        &budget.meta,
+        patch,
+    ))
+}
+
+/// Keeps the last known counts of a budget whose scale is unknown (`failSafe`).
+fn forbid_disruptions(budget: &Budget, reason: String, now: Timestamp, outcome: &mut Outcome) {
+    let message = format!("Failed to calculate the number of expected pods: {reason}");
+    let status = Status {
+        disruptions_allowed: 0,
+        // Unlike in Kubernetes, a refused eviction then reports the failure, not that the budget is new.
+        observed_generation: budget.meta.generation,
+        conditions: conditions(budget, false, Some(reason), now),
+        ..budget.status.clone()
+    };
+
+    if let Some(write) = write_status(budget, &status) {
+        outcome.add(write);
+        outcome.add(Operation::warning("CalculateExpectedPodCountFailed", message));
+    }
+}
+
+fn report_unmanaged_pods(budget: &Budget, pods: &[&PodView], outcome: &mut Outcome) {
+    let spec = &budget.spec;
+    let needs_scale =
+        spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrPercent::Percent(_)));
+    if needs_scale && let Some(pod) = pods.iter().find(|pod| pod.meta.owner.is_none()) {
+        let message = format!(
+            "Pod {} has no controller, so it is not among the expected pods. Use an integer in \
+             spec.minAvailable to count it",
+            pod.meta.key.name
+        );
+        outcome.add(Operation::warning("UnmanagedPods", message));
+    }
 }
 
 /// The evicted pods that have not been deleted yet.
@@ -265,6 +300,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::kind::POD;
     use crate::simulation::Simulation;
 
     #[derive(Debug, Default, PartialEq, Deserialize)]
@@ -327,5 +363,23 @@ mod tests {
             };
             assert_eq!(counts(&cluster), expected);
         }
+
+        // Without the scale, the counts stay, but nothing may be evicted.
+        cluster.delete(Kind::ReplicaSet.resource(), "web");
+        cluster.run();
+        assert_eq!(
+            counts(&cluster),
+            Counts {
+                desired_healthy: 1,
+                ..all_needed
+            }
+        );
+
+        for name in cluster.pod_names() {
+            cluster.edit(POD, &name, |pod| pod["metadata"]["ownerReferences"] = json!([]));
+        }
+        cluster.run();
+        assert_eq!(counts(&cluster).expected_pods, 0);
+        assert_eq!(cluster.events("UnmanagedPods").len(), 1);
     }
 }

@@ -18,12 +18,23 @@ impl Controller<'_> {
         resource: ResourceName,
         objects: &'v Objects<V>,
     ) -> (Vec<&'v V>, Vec<Operation>) {
+        self.claim_eligible(resource, objects, &|_| true)
+    }
+
+    /// Like [`Self::claim`], with a requirement in addition to the selector.
+    pub(crate) fn claim_eligible<'v, V: Entry>(
+        &self,
+        resource: ResourceName,
+        objects: &'v Objects<V>,
+        is_eligible: &dyn Fn(&V) -> bool,
+    ) -> (Vec<&'v V>, Vec<Operation>) {
+        let matches = |object: &V| self.selector.matches(&object.meta().labels) && is_eligible(object);
         let mut claimed = Vec::new();
         let mut operations = Vec::new();
         for object in objects.owned_by(&self.meta.uid) {
             let meta = object.meta();
             // A terminating controller releases nothing.
-            if self.selector.matches(&meta.labels) || self.meta.is_terminating {
+            if matches(object) || self.meta.is_terminating {
                 claimed.push(object);
             } else {
                 operations.push(Operation::patch(resource, meta, self.release_patch()));
@@ -39,7 +50,7 @@ impl Controller<'_> {
             let meta = object.meta();
             // The Pods of the built-in ingress match the selector of a suspended ingress-nginx DaemonSet.
             let is_agent = meta.annotation(ANNOTATION_MIRROR) == Some("svcnet");
-            if !meta.is_terminating && !is_agent && self.selector.matches(&meta.labels) {
+            if !meta.is_terminating && !is_agent && matches(object) {
                 adoptions.push(Operation::patch(resource, meta, self.adoption_patch()));
                 claimed.push(object);
             }

@@ -1,4 +1,4 @@
-//! Detects steps of the wall clock.
+//! Detects steps of the wall clock, and bounds the dates of other hosts.
 //!
 //! Plans compare the wall clock with the timestamps of objects, so the timers in memory are timestamps too.
 //! They must measure elapsed time, as they do in kube-controller-manager: a step forward would detach a
@@ -22,6 +22,44 @@ pub(crate) struct Reading {
 /// How far the wall clock was set forward, or back if negative. A suspend counts as a step forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Step(pub(crate) SignedDuration);
+
+/// The date of a past event, by the clock of another host.
+///
+/// If that clock is ahead, a delay that starts at the date would last longer by the difference. The event
+/// happened no later than it was first observed, so the delay starts then. A clock that is behind cannot be
+/// distinguished from a late report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RemoteDate {
+    reported: Timestamp,
+    local: Timestamp,
+}
+
+impl RemoteDate {
+    pub(crate) fn new(reported: Timestamp) -> Self {
+        Self {
+            reported,
+            local: reported,
+        }
+    }
+
+    /// The date to compare with this host's clock.
+    pub(crate) fn local(self) -> Timestamp {
+        self.local
+    }
+
+    /// Records an observation. `previous` is the same field in the object's previous state.
+    pub(crate) fn observe(&mut self, previous: Option<Self>, now: Timestamp) {
+        self.local = match previous {
+            Some(previous) if previous.reported == self.reported => previous.local,
+            _ => self.reported.min(now),
+        };
+    }
+
+    pub(crate) fn follow(&mut self, step: Step) {
+        step.shift([&mut self.local]);
+        self.local = self.local.min(self.reported);
+    }
+}
 
 impl Reading {
     pub(crate) fn now() -> Self {

@@ -16,8 +16,8 @@ use crate::operation::{Operation, Outcome, Plan};
 use crate::scale::Target;
 use crate::view::{Event, ObjectChange, View};
 use crate::{
-    apply, attach, autoscaler, budget, cron_job, daemon_set, deployment, job, replica_set, stateful_set,
-    storage_triggers, triggers, volumes,
+    apply, attach, autoscaler, budget, cron_job, daemon_set, deployment, disruption_target, job, replica_set,
+    stateful_set, storage_triggers, triggers, volumes,
 };
 
 #[derive(Debug)]
@@ -123,6 +123,7 @@ impl WorkloadController {
     pub(crate) fn observe_at(&mut self, event: Event, now: Timestamp, mark: Mark<'_, Key>) {
         for changed in self.view.apply(event, now) {
             self.view.count_pod_failures(&changed, now);
+            job::remember_failure(&mut self.view, &changed);
             self.mark_affected(changed, mark);
         }
 
@@ -183,6 +184,9 @@ fn outcome(view: &View, key: &Key, now: Timestamp) -> Option<(String, Outcome)> 
             Some((String::new(), volumes::plan_missing_claim(view, name)))
         }
         Kind::PersistentVolumeClaim => plan_object(view, view.claims.get(name), volumes::plan_claim, now),
+        Kind::PodDisruptionBudget if name.name.is_empty() => {
+            Some((String::new(), disruption_target::plan(view, &name.namespace, now)))
+        }
         Kind::PodDisruptionBudget => plan_object(view, view.budgets.get(name), budget::plan, now),
         Kind::ReplicaSet => plan_object(view, view.replica_sets.get(name), replica_set::plan, now),
         Kind::ReplicationController => plan_object(

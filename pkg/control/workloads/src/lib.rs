@@ -16,6 +16,7 @@ mod controller;
 mod cron_job;
 mod daemon_set;
 mod deployment;
+mod disruption_target;
 #[cfg(test)]
 mod extreme_tests;
 mod hash;

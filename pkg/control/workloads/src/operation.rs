@@ -28,7 +28,8 @@ pub(crate) enum Operation {
         /// The prefix of the Event's message, to which the object's name is appended. `None` for no Event.
         event: Option<&'static str>,
     },
-    /// A strategic merge patch, or a merge patch of the status, whose lists are replaced.
+    /// A strategic merge patch, or a merge patch of the status, whose lists are replaced. That of a pod's
+    /// status is strategic too, because the view lacks its conditions.
     Patch {
         resource: ResourceName,
         key: ObjectKey,
@@ -40,6 +41,12 @@ pub(crate) enum Operation {
         key: ObjectKey,
         uid: String,
         event: Option<&'static str>,
+    },
+    /// Deletes a Job after its pods, unless it has changed: a user may have extended its TTL.
+    DeleteExpiredJob {
+        key: ObjectKey,
+        uid: String,
+        revision: String,
     },
     /// Writes the `scale` subresource of a kind that is not watched.
     Scale(Target, Scale),
@@ -226,6 +233,16 @@ impl Operation {
         }
     }
 
+    /// A conditional patch of one condition of a pod.
+    pub(crate) fn pod_condition(pod: &Meta, condition: Value) -> Self {
+        Self::Patch {
+            resource: POD,
+            key: pod.key.to_value(),
+            is_status: true,
+            patch: with_preconditions(pod, json!({"status": {"conditions": [condition]}})),
+        }
+    }
+
     pub(crate) fn normal(reason: &'static str, message: String) -> Self {
         Self::Event {
             is_warning: false,
@@ -273,6 +290,7 @@ impl fmt::Display for Operation {
                 write!(f, "patch {} {} {patch}", resource.kind, key.name)
             }
             Self::Delete { resource, key, .. } => write!(f, "delete {} {}", resource.kind, key.name),
+            Self::DeleteExpiredJob { key, .. } => write!(f, "delete Job {}", key.name),
             Self::Scale(target, scale) => {
                 write!(f, "scale {} {} to {}", target.kind, target.name, scale.replicas)
             }

@@ -16,8 +16,9 @@ pub(crate) fn mark_affected(view: &View, changed: ObjectChange, mark: &mut dyn F
             if let Some(old) = &old {
                 mark_for_pod(view, old, mark);
             }
-            if let Some(new) = view.pods.get(&key) {
-                mark_for_pod(view, new, mark);
+            match view.pods.get(&key) {
+                Some(new) => mark_for_pod(view, new, mark),
+                None => mark_set_of_name(view, &key, mark),
             }
         }
         ObjectChange::Scale(target) => {
@@ -97,6 +98,15 @@ fn mark_sets_of_claim(view: &View, claim: &ObjectKey, mark: &mut dyn FnMut(Key))
     }
 }
 
+/// A StatefulSet waits while a pod that it does not own has the name of a member.
+fn mark_set_of_name(view: &View, pod: &ObjectKey, mark: &mut dyn FnMut(Key)) {
+    if let Some((name, _)) = pod.name.rsplit_once('-')
+        && let Some(set) = view.stateful_sets.get(&ObjectKey::new(&pod.namespace, name))
+    {
+        mark(key_of(Kind::StatefulSet, &set.meta));
+    }
+}
+
 fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
     let meta = &pod.meta;
     let namespace = &meta.key.namespace;
@@ -125,6 +135,12 @@ fn mark_for_pod(view: &View, pod: &PodView, mark: &mut dyn FnMut(Key)) {
         }
     }
 
+    if pod.disrupted_since().is_some() {
+        mark(Key::new(
+            Kind::PodDisruptionBudget,
+            &ObjectKey::new(namespace, ""),
+        ));
+    }
     if job::is_orphaned(view, pod) {
         mark_orphaned_pods(namespace, mark);
     }

@@ -25,6 +25,22 @@ use crate::view::{Event, WriteKind};
 const PARALLEL_MAX: usize = 32;
 
 pub(crate) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
+    match apply_in_order(plan, writer).await {
+        // The owner is about to be deleted too, so there is nothing to retry or to report.
+        Err(error) if is_namespace_terminating(&error) => Ok(()),
+        result => result,
+    }
+}
+
+fn is_namespace_terminating(error: &kube::Error) -> bool {
+    let kube::Error::Api(status) = error else {
+        return false;
+    };
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == "NamespaceTerminating")
+}
+
+async fn apply_in_order(plan: Plan, writer: &mut Writer<Event>) -> Result<(), kube::Error> {
     let owner_ref = object_reference(&plan.key, &plan.uid);
     if plan.operations.iter().any(needs_live_owner)
         && let Some(newer) = owner_deletion(&plan, &writer.client).await?
@@ -94,17 +110,7 @@ async fn apply_batch(
                 }
             }
             Err(error) => {
-                if let Operation::Create { resource, .. } = operation {
-                    let message = error_message(&error);
-                    let text = format!("Error creating: {message}");
-                    writer.recorder.warning(owner_ref.clone(), "FailedCreate", text);
-                    if *resource == POD {
-                        writer
-                            .stored
-                            .push(Event::CreateFailure(owner.clone(), Some(message)));
-                    }
-                }
-
+                report_failure(operation, &error, owner, owner_ref, writer);
                 result = Err(error);
             }
         }
@@ -177,7 +183,9 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
         } => {
             let collection = collection(*resource, &key.namespace);
             let params = PatchParams::default();
-            let request = if *is_status {
+            let request = if *is_status && *resource == POD {
+                collection.patch_subresource("status", &key.name, &params, &Patch::Strategic(patch))
+            } else if *is_status {
                 collection.patch_subresource("status", &key.name, &params, &Patch::Merge(patch))
             } else {
                 collection.patch(&key.name, &params, &Patch::Strategic(patch))
@@ -191,22 +199,16 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
                 uid: Some(uid.clone()),
                 resource_version: None,
             });
-
-            let request = collection(*resource, &key.namespace)
-                .delete(&key.name, &params)
-                .map_err(kube::Error::BuildRequest)?;
-
-            // While the object is terminating, the response contains it with its deletion timestamp.
-            match client.request::<Value>(request).await {
-                Ok(response) if meta::is_terminating(&response) => {
-                    decode(*resource, &response.to_string()).map(Some)
-                }
-                Ok(_) => Ok(Some(Event::Deleted(*resource, key.clone(), uid.clone()))),
-                Err(kube::Error::Api(status)) if status.code == 404 => {
-                    Ok(Some(Event::Deleted(*resource, key.clone(), uid.clone())))
-                }
-                Err(error) => Err(error),
-            }
+            delete(client, *resource, key, uid, &params).await.map(Some)
+        }
+        Operation::DeleteExpiredJob { key, uid, revision } => {
+            let params = DeleteParams::foreground().preconditions(Preconditions {
+                uid: Some(uid.clone()),
+                resource_version: Some(revision.clone()),
+            });
+            delete(client, Kind::Job.resource(), key, uid, &params)
+                .await
+                .map(Some)
         }
         Operation::Scale(target, desired) => {
             let stored = scale::write(client, target, desired).await?;
@@ -219,6 +221,27 @@ async fn execute(client: &kube::Client, operation: &Operation) -> Result<Option<
         | Operation::CreateEphemeralClaim { .. }
         | Operation::UnprotectClaims { .. }
         | Operation::VerifyClaimDeleted { .. } => Ok(None),
+    }
+}
+
+async fn delete(
+    client: &kube::Client,
+    resource: ResourceName,
+    key: &ObjectKey,
+    uid: &str,
+    params: &DeleteParams,
+) -> Result<Event, kube::Error> {
+    let request = collection(resource, &key.namespace)
+        .delete(&key.name, params)
+        .map_err(kube::Error::BuildRequest)?;
+
+    // While the object is terminating, the response contains it with its deletion timestamp.
+    let deleted = Event::Deleted(resource, key.clone(), uid.to_string());
+    match client.request::<Value>(request).await {
+        Ok(response) if meta::is_terminating(&response) => decode(resource, &response.to_string()),
+        Ok(_) => Ok(deleted),
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(deleted),
+        Err(error) => Err(error),
     }
 }
 
@@ -320,6 +343,34 @@ fn report(
         }
         Operation::PodWarning { pod, reason, message } => {
             recorder.warning(pod_reference(pod), reason, message.clone());
+        }
+        _ => {}
+    }
+}
+
+fn report_failure(
+    operation: &Operation,
+    error: &kube::Error,
+    owner: &Key,
+    owner_ref: &ObjectReference,
+    writer: &mut Writer<Event>,
+) {
+    let message = error_message(error);
+    let is_conflict = matches!(error, kube::Error::Api(status) if status.code == 409);
+    match operation {
+        Operation::Create { resource, .. } if !is_namespace_terminating(error) => {
+            let text = format!("Error creating: {message}");
+            writer.recorder.warning(owner_ref.clone(), "FailedCreate", text);
+            if *resource == POD || *resource == Kind::ReplicaSet.resource() {
+                writer
+                    .stored
+                    .push(Event::CreateFailure(owner.clone(), Some(message)));
+            }
+        }
+        // A conflict means that the object was already replaced.
+        Operation::Delete { .. } if !is_conflict => {
+            let text = format!("Error deleting: {message}");
+            writer.recorder.warning(owner_ref.clone(), "FailedDelete", text);
         }
         _ => {}
     }

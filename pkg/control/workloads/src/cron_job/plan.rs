@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use serde_json::json;
 use svcnet_model::types::{CronSchedule, ObjectKey};
 use svcnet_sort::CompactSort as _;
 
@@ -26,16 +27,33 @@ pub(crate) fn plan(view: &View, cron: &CronJob, now: Timestamp) -> Outcome {
         return outcome;
     }
 
-    let mut status = observed_status(cron, &jobs, &mut outcome);
-    if !cron.meta.is_terminating {
-        prune_history(cron, &jobs, &mut outcome);
-        start_due_job(view, cron, &jobs, &mut status, now, &mut outcome);
-    }
-
+    // The status is written first, so that it stays current while the API refuses new Jobs.
+    let status = observed_status(cron, &jobs, &mut outcome);
     if let Some(patch) = difference(&cron.status, &status) {
         outcome.add(Operation::status(Kind::CronJob, &cron.meta, patch));
     }
+
+    if !cron.meta.is_terminating {
+        prune_history(cron, &jobs, &mut outcome);
+        start_due_job(view, cron, &jobs, now, &mut outcome);
+    }
     outcome
+}
+
+fn job_name(cron: &CronJob, due: Timestamp) -> String {
+    format!("{}-{}", cron.meta.key.name, due.as_second() / 60)
+}
+
+/// Whether a Job was started by the schedule, and has not finished. The CronJob also owns the Jobs of
+/// `kubectl create job --from`, but its concurrency policy does not apply to them.
+///
+/// Kubernetes relies on `status.active` instead, in which earlier releases also listed those Jobs.
+fn is_active(cron: &CronJob, job: &Job) -> bool {
+    let due = job
+        .meta
+        .annotation(ANNOTATION_SCHEDULED)
+        .and_then(|due| due.parse().ok());
+    job.result().is_none() && due.is_some_and(|due| job.meta.key.name == job_name(cron, due))
 }
 
 fn reference(job: &Job) -> Reference {
@@ -56,13 +74,14 @@ fn observed_status(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Stat
     let finished = status.active.extract_if(.., |active| {
         !jobs
             .iter()
-            .any(|job| job.meta.uid == active.uid && job.result().is_none())
+            .any(|job| job.meta.uid == active.uid && is_active(cron, job))
     });
 
     for active in finished {
         let job = jobs.iter().find(|job| job.meta.uid == active.uid);
-        match job.and_then(|job| job.result()) {
-            Some(result) => {
+        match job.map(|job| job.result()) {
+            Some(None) => {}
+            Some(Some(result)) => {
                 let message = format!("Saw completed job: {}, condition: {result}", active.name);
                 outcome.add(Operation::normal("SawCompletedJob", message));
             }
@@ -73,7 +92,7 @@ fn observed_status(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) -> Stat
         }
     }
 
-    for job in jobs.iter().filter(|job| job.result().is_none()) {
+    for job in jobs.iter().filter(|job| is_active(cron, job)) {
         if status.active.iter().all(|active| active.uid != job.meta.uid) {
             status.active.push(reference(job));
         }
@@ -102,7 +121,9 @@ fn prune_history(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
             .filter(|job| job.result().is_some() && job.has_succeeded() == succeeded)
             .filter(|job| !job.meta.is_terminating)
             .collect();
-        finished.compact_sort_by_key(|job| Reverse((job.started_at(), &job.meta.key.name)));
+        finished.compact_sort_by_key(|job| {
+            Reverse((job.started_at().unwrap_or(Timestamp::MAX), &job.meta.key.name))
+        });
 
         for job in finished.into_iter().skip(limit) {
             delete(job, outcome);
@@ -120,14 +141,7 @@ fn delete(job: &Job, outcome: &mut Outcome) {
 }
 
 /// Starts the Job that is due, and requeues for the next scheduled time.
-fn start_due_job(
-    view: &View,
-    cron: &CronJob,
-    jobs: &[&Job],
-    status: &mut Status,
-    now: Timestamp,
-    outcome: &mut Outcome,
-) {
+fn start_due_job(view: &View, cron: &CronJob, jobs: &[&Job], now: Timestamp, outcome: &mut Outcome) {
     let spec = &cron.spec;
     if spec.suspend {
         return;
@@ -141,7 +155,8 @@ fn start_due_job(
         outcome.requeue_at(next);
     }
 
-    let last = status
+    let last = cron
+        .status
         .last_schedule_time
         .as_ref()
         .map_or(cron.meta.created, |time| time.0);
@@ -153,17 +168,20 @@ fn start_due_job(
         return;
     };
 
-    let name = format!("{}-{}", cron.meta.key.name, due.as_second() / 60);
+    let name = job_name(cron, due);
+    let record_start = Operation::status(Kind::CronJob, &cron.meta, json!({"lastScheduleTime": Time(due)}));
+    if jobs.iter().any(|job| job.meta.key.name == name) {
+        return outcome.add(record_start);
+    }
     if view
         .jobs
         .get(&ObjectKey::new(&cron.meta.key.namespace, &name))
         .is_some()
     {
-        status.last_schedule_time = Some(Time(due));
         return;
     }
 
-    let running: Vec<_> = jobs.iter().filter(|job| job.result().is_none()).collect();
+    let running: Vec<_> = jobs.iter().filter(|job| is_active(cron, job)).collect();
     match spec.concurrency_policy {
         ConcurrencyPolicy::Forbid if !running.is_empty() => {
             let message =
@@ -180,7 +198,7 @@ fn start_due_job(
     }
 
     outcome.add(create(cron, name, due, &zone));
-    status.last_schedule_time = Some(Time(due));
+    outcome.add(record_start);
 }
 
 fn schedule(cron: &CronJob, outcome: &mut Outcome) -> Option<(CronSchedule, TimeZone)> {

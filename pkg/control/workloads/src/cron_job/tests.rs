@@ -102,3 +102,48 @@ fn missed_times_start_one_job_within_the_deadline() {
     assert!(jobs(&suspended).is_empty());
     assert!(suspended.list(POD).is_empty());
 }
+
+#[test]
+fn the_concurrency_policy_ignores_a_manual_run() {
+    for policy in ["Forbid", "Replace"] {
+        let mut cluster = cluster(json!({"concurrencyPolicy": policy}));
+        let cron = cluster.get(Kind::CronJob, "cron");
+        let owner = json!({
+            "apiVersion": "batch/v1",
+            "kind": "CronJob",
+            "name": "cron",
+            "uid": cron["metadata"]["uid"],
+            "controller": true,
+        });
+        let mut manual = cron["spec"]["jobTemplate"].clone();
+        manual["metadata"] = json!({"name": "cron-1", "ownerReferences": [owner]});
+        let manual = cluster.insert(Kind::Job.resource(), manual);
+
+        // An earlier release has listed it as active.
+        cluster.edit(Kind::CronJob.resource(), "cron", |cron| {
+            cron["status"]["active"] = json!([{"name": "cron-1", "uid": manual["metadata"]["uid"]}]);
+        });
+        cluster.run();
+        advance_minutes(&mut cluster, 5);
+
+        assert_eq!(jobs(&cluster), ["cron-1", "cron-29453765"], "{policy}");
+        let active = &cluster.get(Kind::CronJob, "cron")["status"]["active"];
+        assert_eq!(active.as_array().unwrap().len(), 1);
+        assert_eq!(active[0]["name"], "cron-29453765");
+        assert!(cluster.events("MissingJob").is_empty());
+    }
+}
+
+#[test]
+fn the_status_stays_current_while_jobs_are_refused() {
+    let mut cluster = cluster(json!({}));
+    advance_minutes(&mut cluster, 5);
+
+    cluster.refused = Some(Kind::Job.resource());
+    cluster.delete(Kind::Job.resource(), "cron-29453765");
+    cluster.advance_clock(300);
+    cluster.retry();
+
+    let status = &cluster.get(Kind::CronJob, "cron")["status"];
+    assert_eq!(*status, json!({"lastScheduleTime": "2026-01-01T00:05:00Z"}));
+}

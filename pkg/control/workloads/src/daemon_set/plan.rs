@@ -126,6 +126,11 @@ impl<'a> Rollout<'a> {
         }
 
         for pod in claimed {
+            // Its containers have exited, but a finalizer or a lost kubelet may keep the object forever.
+            if pod.is_finished() && pod.meta.is_terminating {
+                continue;
+            }
+
             match by_node.get_mut(pod.node_or_target()) {
                 Some(on_node) => on_node.pods.push(pod),
                 None if pod.node.is_empty() && !pod.meta.is_terminating => {
@@ -147,10 +152,15 @@ impl<'a> Rollout<'a> {
     /// Creates missing pods, and deletes those that failed or should not run.
     fn manage_pods(&self, by_node: &BTreeMap<&str, NodePods<'_>>, outcome: &mut Outcome) {
         let mut missing = Vec::new();
-        let may_surge = self.limits(by_node).max_surge > 0;
+        let strategy = &self.set.spec.update_strategy;
+        let may_surge = strategy.type_ != UpdateStrategyType::OnDelete
+            && strategy.rolling_update.max_surge.of(1, Rounding::Up) > 0;
         for (node, on_node) in by_node {
             match on_node.placement {
                 Placement::Run if on_node.pods.is_empty() => missing.push(*node),
+                Placement::Run if may_surge && on_node.non_terminating().next().is_none() => {
+                    missing.push(*node)
+                }
                 Placement::Remove => {
                     for pod in on_node.non_terminating() {
                         outcome.add(Operation::delete_pod(&pod.meta));
@@ -197,12 +207,13 @@ impl<'a> Rollout<'a> {
             return;
         }
 
+        let key = &*pod.meta.key;
         if pod.phase == Phase::Failed {
-            let namespace = &pod.meta.key.namespace;
-            let name = &pod.meta.key.name;
-            let message =
-                format!("Found failed daemon pod {namespace}/{name} on node {node}, will try to kill it");
+            let message = format!("Found failed daemon pod {key} on node {node}, will try to kill it");
             outcome.add(Operation::warning("FailedDaemonPod", message));
+        } else {
+            let message = format!("Found succeeded daemon pod {key} on node {node}, will try to delete it");
+            outcome.add(Operation::normal("SucceededDaemonPod", message));
         }
 
         outcome.add(Operation::delete_pod(&pod.meta));
@@ -293,15 +304,25 @@ impl<'a> Rollout<'a> {
         let mut starting = 0;
         let mut unavailable_nodes = Vec::new();
         let mut candidates = Vec::new();
+        let mut irreplaceable = Vec::new();
+        let mut available_surplus = 0;
 
         for (node, on_node) in by_node {
             let old = on_node.non_terminating().find(|pod| !self.is_updated(pod));
             let new = on_node.non_terminating().find(|pod| self.is_updated(pod));
+            available_surplus += i32::from(old.or(new).is_some_and(|pod| self.is_available(pod)));
+            available_surplus -= i32::from(on_node.placement == Placement::Run);
+
             match (old, new) {
                 (Some(old), Some(new)) if self.is_available(new) => {
                     outcome.add(Operation::delete_pod(&old.meta))
                 }
-                (Some(_), Some(_)) => starting += 1,
+                (Some(old), Some(new)) => {
+                    starting += 1;
+                    if !old.is_ready() && new.is_active() {
+                        outcome.add(Operation::delete_pod(&old.meta));
+                    }
+                }
                 (Some(old), None) if on_node.placement == Placement::Run => {
                     if self.is_available(old) {
                         candidates.push(*node)
@@ -309,8 +330,16 @@ impl<'a> Rollout<'a> {
                         unavailable_nodes.push(*node)
                     }
                 }
-                _ => {}
+                (Some(old), None) if self.is_available(old) => irreplaceable.push(old),
+                (Some(old), None) => outcome.add(Operation::delete_pod(&old.meta)),
+                (None, _) => {}
             }
+        }
+
+        // Old pods on nodes that accept no new one stay while too few other pods are available.
+        irreplaceable.truncate(usize::try_from(available_surplus).unwrap_or_default());
+        for pod in irreplaceable {
+            outcome.add(Operation::delete_pod(&pod.meta));
         }
 
         let count = usize::try_from(surge - starting).unwrap_or_default();

@@ -214,3 +214,60 @@ fn a_revision_that_a_user_adds_restarts_no_pod() {
     numbers.sort_unstable();
     assert_eq!(numbers, [2, 3]);
 }
+
+#[test]
+fn a_deleted_pod_is_replaced_once_it_has_stopped_or_at_once_with_a_surge() {
+    for (surge, while_stopping) in [(0, 2), (1, 3)] {
+        let mut cluster = cluster(json!({"maxUnavailable": 1 - surge, "maxSurge": surge}));
+        let name = pod_for_node(&cluster, "n1");
+        cluster.edit(POD, &name, |pod| {
+            pod["metadata"]["finalizers"] = json!(["example.com/keep"])
+        });
+        cluster.delete(POD, &name);
+        cluster.settle();
+        assert_eq!(cluster.non_terminating_pod_count(), while_stopping);
+
+        cluster.advance_pod(&name);
+        cluster.settle();
+        assert_eq!(cluster.non_terminating_pod_count(), 3);
+    }
+}
+
+#[test]
+fn a_surge_removes_the_old_pod_of_a_node_that_accepts_no_new_one() {
+    let mut cluster = cluster(json!({"maxUnavailable": 0, "maxSurge": 1}));
+    cluster.set_node("n2", taint("NoSchedule"));
+    set_image(&mut cluster, "v2");
+    cluster.run();
+
+    assert_eq!(pods(&cluster), [("n1", "v2"), ("n3", "v2")]);
+}
+
+#[test]
+fn a_surge_does_not_keep_an_old_pod_that_is_not_ready() {
+    let mut cluster = cluster(json!({"maxUnavailable": 0, "maxSurge": 1}));
+    let name = pod_for_node(&cluster, "n3");
+    cluster.edit(POD, &name, |pod| pod["status"]["conditions"] = json!([]));
+    set_image(&mut cluster, "v2");
+    cluster.settle();
+
+    assert!(cluster.pod(&name)["metadata"]["deletionTimestamp"].is_string());
+    assert_eq!(cluster.running_pod_count(), 2);
+}
+
+#[test]
+fn pods_tolerate_an_unreachable_node_without_a_time_limit() {
+    let mut cluster = cluster(json!({}));
+    let unlimited =
+        json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute"});
+    let mut limited = unlimited.clone();
+    limited["tolerationSeconds"] = json!(30);
+    cluster.edit(SETS.resource(), "log", |set| {
+        set["spec"]["template"]["spec"]["tolerations"] = json!([limited])
+    });
+    cluster.run();
+
+    let tolerations = cluster.list(POD)[0]["spec"]["tolerations"].as_array().unwrap();
+    assert_eq!(tolerations[0], unlimited);
+    assert_eq!(tolerations.len(), 6);
+}

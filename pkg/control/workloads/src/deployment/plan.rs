@@ -12,11 +12,14 @@ use super::annotations::{self, REVISION, desired_replicas, max_replicas, revisio
 use super::desired::{self, Size};
 use super::status::{self, Progress, SyncMode};
 use crate::hash::name_hash;
-use crate::kind::Kind;
+use crate::kind::{Key, Kind};
 use crate::object::deployment::{Deployment, LABEL_HASH};
 use crate::object::replica_set::ReplicaSet;
 use crate::operation::{Operation, Outcome};
 use crate::view::View;
+
+/// The maximum length of a DNS subdomain.
+const NAME_BYTES_MAX: usize = 253;
 
 /// The ReplicaSets of a Deployment.
 pub(super) struct Sets<'a> {
@@ -175,7 +178,11 @@ fn create(
     let meta = &deployment.meta;
 
     let hash = name_hash(spec.template.text(), deployment.status.collision_count);
-    let name = format!("{}-{hash}", meta.key.name);
+    let prefix = meta.key.name.get(..NAME_BYTES_MAX - hash.len() - 1);
+    let name = format!(
+        "{}-{hash}",
+        prefix.unwrap_or(&meta.key.name).trim_end_matches('.')
+    );
     if view
         .replica_sets
         .get(&ObjectKey::new(&meta.key.namespace, &name))
@@ -211,6 +218,9 @@ fn create(
         },
     });
 
+    if let Some(error) = view.create_failures.get(&Key::new(Kind::Deployment, &meta.key)) {
+        progress.write_create_failure(&name, error, outcome);
+    }
     outcome.add(Operation::create(Kind::ReplicaSet, object));
     if replicas > 0 {
         outcome.add(scaling_event(&name, 0, replicas));
@@ -250,6 +260,7 @@ fn recreate(
             resize(deployment, set, 0, outcome);
             has_old_pods = true;
         }
+        has_old_pods |= set.status.replicas > 0;
         has_old_pods |= view.pods.owned_by(&set.meta.uid).any(|pod| !pod.is_finished());
     }
 

@@ -111,6 +111,22 @@ impl<'a> Progress<'a> {
         }
     }
 
+    /// Reports why the last creation failed. It is a separate write, because the next failure aborts the plan.
+    pub(super) fn write_create_failure(&self, name: &str, error: &str, outcome: &mut Outcome) {
+        let deployment = self.deployment;
+        if deployment.spec.progress_deadline_seconds().is_none() {
+            return;
+        }
+
+        let message = format!("Failed to create new replica set \"{name}\": {error}");
+        let failure = self.condition(ConditionStatus::False, "ReplicaSetCreateError", message);
+        let mut new = deployment.status.clone();
+        status::set(&mut new.conditions, failure);
+        if let Some(patch) = difference(&deployment.status, &new) {
+            outcome.add(Operation::status(Kind::Deployment, &deployment.meta, patch));
+        }
+    }
+
     pub(super) fn record_found(&mut self, name: &str) {
         let is_known = status::find(&self.conditions, PROGRESSING).is_some();
         if self.deployment.spec.progress_deadline_seconds().is_some() && !is_known {

@@ -467,3 +467,41 @@ proptest! {
         prop_assert_eq!(pod_images(&cluster), vec!["last"; usize::try_from(replicas).unwrap()]);
     }
 }
+
+#[test]
+fn a_refused_replica_set_is_in_the_status_until_it_can_be_created() {
+    fn progress(cluster: &Simulation) -> &str {
+        let conditions = cluster.get(Kind::Deployment, "web")["status"].list("conditions");
+        let progressing = conditions
+            .iter()
+            .find(|condition| condition["type"] == "Progressing");
+        progressing.unwrap().text("reason")
+    }
+
+    let mut cluster = Simulation::new();
+    cluster.refused = Some(Kind::ReplicaSet.resource());
+    cluster.create(Kind::Deployment, deployment(1, json!(1), json!(0)));
+    cluster.retry();
+    assert_eq!(progress(&cluster), "ReplicaSetCreateError");
+
+    cluster.refused = None;
+    cluster.run();
+    assert_eq!(progress(&cluster), "NewReplicaSetAvailable");
+}
+
+#[test]
+fn the_longest_name_leaves_room_for_the_hash() {
+    let mut cluster = Simulation::new();
+    let mut object = deployment(0, json!(1), json!(0));
+    object["metadata"]["name"] = json!("a".repeat(253));
+    cluster.create(Kind::Deployment, object);
+    cluster.run();
+
+    let metadata = &cluster.list(Kind::ReplicaSet.resource())[0]["metadata"];
+    assert_eq!(metadata.text("name").len(), 253);
+    assert!(
+        metadata
+            .text("name")
+            .ends_with(metadata["labels"].text("pod-template-hash"))
+    );
+}

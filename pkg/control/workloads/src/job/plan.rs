@@ -1,5 +1,6 @@
 //! Reconciles a Job, by the rules of kube-controller-manager (pkg/controller/job).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
@@ -8,8 +9,9 @@ use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::ObjectKey;
 use svcnet_sort::CompactSort as _;
 
-use super::pod_counts::PodCounts;
-use super::pods::{self, IndexAttempt, has_failed, has_finalizer, index_of, remove_finalizer};
+use super::backoff;
+use super::pod_counts::{PodCounts, Stage};
+use super::pods::{self, IndexAttempt, IndexFailures, has_finalizer, index_of, remove_finalizer};
 use crate::kind::{Kind, POD};
 use crate::object::count;
 use crate::object::job::{COMPLETE, FAILED, FAILURE_TARGET, Job, SUCCESS_CRITERIA_MET, SUSPENDED, Status};
@@ -21,9 +23,6 @@ use crate::view::View;
 
 /// Maximum number of pods that one plan deletes (`MaxPodCreateDeletePerSync`).
 const BURST: i32 = 500;
-/// Delay before a failed pod is replaced. It doubles with each further failure.
-const BACKOFF_FIRST_SECONDS: i64 = 10;
-const BACKOFF_MAX_SECONDS: i64 = 600;
 const OWN_CONTROLLER: &str = "kubernetes.io/job-controller";
 
 const REASON_POD_FAILURE_POLICY: &str = "PodFailurePolicy";
@@ -40,6 +39,10 @@ pub(crate) fn is_orphaned(view: &View, pod: &PodView) -> bool {
     let Some(owner) = &pod.meta.owner else {
         return true;
     };
+    // Another controller may use the same finalizer.
+    if owner.built_in_kind() != Some(Kind::Job) {
+        return false;
+    }
 
     let job = view
         .jobs
@@ -62,21 +65,27 @@ pub(crate) fn release_orphans(view: &View, namespace: &str) -> Outcome {
 pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     if !["", OWN_CONTROLLER].contains(&job.spec.managed_by.as_str()) {
+        expire(job, now, &mut outcome);
         return outcome;
     }
 
     let (claimed, operations) = job.controller().claim(POD, &view.pods);
     outcome.operations = operations;
 
-    if let Some(end) = job.terminal_condition() {
+    if job.terminal_condition().is_some() {
         let tracked = claimed.into_iter().filter(|pod| has_finalizer(pod));
         outcome.operations.extend(tracked.map(remove_finalizer));
-        expire(job, end, now, &mut outcome);
+        expire(job, now, &mut outcome);
         return outcome;
     }
 
     let target = target_condition(job, &claimed, now, &mut outcome);
-    let counts = PodCounts::of(job, &claimed, target.is_some() || job.meta.is_terminating);
+    let stage = match &target {
+        Some(target) if target.type_ == FAILURE_TARGET => Stage::Failing,
+        None if !job.meta.is_terminating => Stage::Running,
+        _ => Stage::Stopping,
+    };
+    let counts = PodCounts::of(job, &claimed, stage);
     let mut status = job.status.clone();
     if !job.spec.suspend && status.start_time.is_none() {
         status.start_time = Some(Time(now));
@@ -90,7 +99,7 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
         }
     } else if !job.meta.is_terminating {
         suspend_or_resume(job, &mut status, now, &mut outcome);
-        manage_pods(job, &claimed, &counts, now, &mut pod_changes);
+        manage_pods(view, job, &claimed, &counts, now, &mut pod_changes);
     }
 
     counts.write(job, &mut status);
@@ -118,22 +127,26 @@ pub(crate) fn plan(view: &View, job: &Job, now: Timestamp) -> Outcome {
     outcome
 }
 
-fn expire(job: &Job, end: &Condition, now: Timestamp, outcome: &mut Outcome) {
+/// Applies `ttlSecondsAfterFinished`, whichever controller manages the Job (pkg/controller/ttlafterfinished).
+fn expire(job: &Job, now: Timestamp, outcome: &mut Outcome) {
     let Some(ttl) = job.spec.ttl_seconds_after_finished else {
         return;
     };
 
-    let finished = end
-        .last_transition_time
-        .as_ref()
-        .map(|time| time.0)
-        .unwrap_or_default();
+    let end = job.terminal_condition();
+    let Some(Time(finished)) = end.and_then(|end| end.last_transition_time.as_ref()) else {
+        return;
+    };
     let Ok(at) = finished.saturating_add(SignedDuration::from_secs(ttl)) else {
         return;
     };
 
     if at <= now && !job.meta.is_terminating {
-        outcome.add(Operation::delete(Kind::Job, &job.meta));
+        outcome.add(Operation::DeleteExpiredJob {
+            key: job.meta.key.to_value(),
+            uid: job.meta.uid.clone(),
+            revision: job.meta.revision.to_string(),
+        });
     } else {
         outcome.requeue_at(at);
     }
@@ -162,7 +175,7 @@ fn target_condition(
         return Some(existing.clone());
     }
 
-    let counts = PodCounts::of(job, pods, false);
+    let counts = PodCounts::of(job, pods, Stage::Running);
     if let Some(message) = &counts.policy_failure {
         return Some(failure(REASON_POD_FAILURE_POLICY, message, now));
     }
@@ -256,9 +269,17 @@ fn suspend_or_resume(job: &Job, status: &mut Status, now: Timestamp, outcome: &m
 }
 
 /// Creates and deletes pods to reach the desired number.
-fn manage_pods(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timestamp, outcome: &mut Outcome) {
+fn manage_pods(
+    view: &View,
+    job: &Job,
+    pods: &[&PodView],
+    counts: &PodCounts<'_>,
+    now: Timestamp,
+    outcome: &mut Outcome,
+) {
     let spec = &job.spec;
-    let active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
+    let mut active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
+    active.compact_sort_by_key(|pod| Reverse(progress(pod)));
     let count = count::from_len(active.len());
     let desired = match spec.completions {
         _ if spec.suspend => 0,
@@ -291,18 +312,10 @@ fn manage_pods(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timest
 
     let surplus = usize::try_from((count - desired).min(BURST)).unwrap_or_default();
     if surplus > 0 || !duplicates.is_empty() {
-        kept.compact_sort_by_key(|pod| {
-            (
-                !pod.node.is_empty(),
-                pod.phase,
-                pod.is_ready(),
-                std::cmp::Reverse(pod.meta.created),
-            )
-        });
         let remaining_surplus = surplus.saturating_sub(duplicates.len());
         for pod in duplicates
             .into_iter()
-            .chain(kept.into_iter().take(remaining_surplus))
+            .chain(kept.into_iter().rev().take(remaining_surplus))
         {
             // Without the finalizer, the Job does not count it as failed.
             outcome.add(remove_finalizer(pod));
@@ -311,16 +324,18 @@ fn manage_pods(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timest
         return;
     }
 
-    let stopping = if spec.replaces_failed_only() {
-        count::of_pods(pods, &PodView::is_stopping)
-    } else {
-        0
-    };
-    let missing = desired - count - stopping;
+    let mut missing = desired - count;
+    if spec.replaces_failed_only() {
+        for pod in pods.iter().filter(|pod| pod.is_stopping()) {
+            missing -= 1;
+            used.extend(index_of(job, pod));
+        }
+    }
     if missing <= 0 {
         return;
     }
-    if let Some(at) = backoff(job, pods)
+    if spec.backoff_limit_per_index.is_none()
+        && let Some(at) = backoff::of_job(view, job, pods)
         && at > now
     {
         outcome.requeue_at(at);
@@ -340,35 +355,30 @@ fn manage_pods(job: &Job, pods: &[&PodView], counts: &PodCounts<'_>, now: Timest
     let finished = counts.succeeded_indexes.union(&counts.failed_indexes);
     let unfinished = finished.complement(spec.completions.unwrap_or_default());
     for index in unfinished.filter(|index| !used.contains(index)).take(missing) {
-        let failures = counts.index_failures.get(&index).copied().unwrap_or_default();
+        let failed = counts.awaiting_retry.get(&index);
+        if let Some(at) = failed.and_then(|pod| backoff::of_index(job, pod))
+            && at > now
+        {
+            outcome.requeue_at(at);
+            continue;
+        }
+
+        let failures = failed
+            .map(|pod| IndexFailures::including(job, pod))
+            .unwrap_or_default();
         outcome.add(pods::create(job, Some(IndexAttempt { index, failures })));
     }
 }
 
-/// When the next pod may start after consecutive failures.
-fn backoff(job: &Job, pods: &[&PodView]) -> Option<Timestamp> {
-    let success = pods
-        .iter()
-        .filter(|pod| pod.phase == Phase::Succeeded)
-        .map(|pod| finished_at(pod))
-        .max();
-
-    // Surplus pods lost their finalizer before they were deleted.
-    let failed: Vec<Timestamp> = pods
-        .iter()
-        .filter(|pod| pod.phase == Phase::Failed || (has_finalizer(pod) && has_failed(job, pod)))
-        .map(|pod| finished_at(pod))
-        .filter(|at| success.is_none_or(|success| *at > success))
-        .collect();
-
-    let last = failed.iter().max()?;
-    let doubled = BACKOFF_FIRST_SECONDS << (failed.len() - 1).min(10);
-    last.saturating_add(SignedDuration::from_secs(doubled.min(BACKOFF_MAX_SECONDS)))
-        .ok()
-}
-
-fn finished_at(pod: &PodView) -> Timestamp {
-    pod.details().finished.unwrap_or(pod.meta.created)
+/// Surplus pods with the least progress are deleted first (`ActivePods`).
+fn progress(pod: &PodView) -> impl Ord + use<> {
+    (
+        !pod.node.is_empty(),
+        pod.phase,
+        pod.ready_since().map(Reverse),
+        Reverse(pod.restarts),
+        Reverse(pod.meta.created),
+    )
 }
 
 fn count_pods(status: &mut Status, pods: &[&PodView]) {

@@ -22,6 +22,15 @@ impl Manifest {
         Self::from_template(template, namespace, &["labels", "annotations", "finalizers"])
     }
 
+    /// Like [`Self::with_finalizers`], with the template's owners.
+    pub(crate) fn with_owners(template: Value, namespace: &str) -> Self {
+        Self::from_template(
+            template,
+            namespace,
+            &["labels", "annotations", "finalizers", "ownerReferences"],
+        )
+    }
+
     fn from_template(mut template: Value, namespace: &str, fields: &[&str]) -> Self {
         let mut metadata = pod_template::take_metadata(&mut template);
         metadata.retain(|name, value| fields.contains(&name.as_str()) && !value.is_null());
@@ -40,6 +49,10 @@ impl Manifest {
         *self.metadata_field("generateName") = json!(format!("{prefix}-"));
     }
 
+    pub(crate) fn has_owners(&self) -> bool {
+        self.metadata.contains_key("ownerReferences")
+    }
+
     pub(crate) fn set_owner(&mut self, reference: Value) {
         *self.metadata_field("ownerReferences") = Value::Array(vec![reference]);
     }
@@ -54,6 +67,7 @@ impl Manifest {
 
     pub(crate) fn add_finalizer(&mut self, finalizer: &str) {
         match self.metadata_field("finalizers") {
+            Value::Array(finalizers) if finalizers.contains(&json!(finalizer)) => {}
             Value::Array(finalizers) => finalizers.push(json!(finalizer)),
             other => *other = json!([finalizer]),
         }
@@ -63,7 +77,7 @@ impl Manifest {
         self.spec[name] = value;
     }
 
-    /// Appends a toleration to a pod, unless an identical one exists.
+    /// Appends a toleration to a pod, or replaces one that differs only in `tolerationSeconds`.
     pub(crate) fn add_toleration(&mut self, toleration: &Toleration) {
         pod_spec::add_toleration(&mut self.spec, toleration);
     }

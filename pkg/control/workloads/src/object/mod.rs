@@ -24,6 +24,7 @@ pub(crate) mod volume;
 
 use std::fmt::Debug;
 
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -31,10 +32,17 @@ use svcnet_runtime::{WholeObject, lenient};
 
 use self::meta::{Meta, controller_reference};
 use self::selector::Selector;
+use crate::clock::Step;
 use crate::kind::{Kind, api_version};
 
 pub(crate) trait Entry: Clone + PartialEq {
     fn meta(&self) -> &Meta;
+
+    /// Bounds the [dates of other hosts](crate::clock::RemoteDate) in a new state of the object.
+    fn observe_dates(&mut self, _previous: Option<&Self>, _now: Timestamp) {}
+
+    /// Moves those dates with a step of this host's clock.
+    fn shift_dates(&mut self, _step: Step) {}
 }
 
 /// A kind that is read from whole objects.

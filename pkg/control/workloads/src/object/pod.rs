@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::PodCondition;
 use serde::Deserialize;
 use svcnet_model::read;
 use svcnet_model::read::condition::ConditionStatus;
@@ -11,8 +12,10 @@ use svcnet_model::types::pod::{ContainerStatus, PodSpec};
 
 use super::meta::Meta;
 use super::{Entry, count};
+use crate::clock::{RemoteDate, Step};
 
 pub(crate) const ANNOTATION_DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+pub(crate) const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
 /// A pod's phase. The variants are ordered by deletion priority.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +34,7 @@ pub(crate) struct PodView {
     /// Empty until the pod has a node.
     pub(crate) node: String,
     pub(crate) phase: Phase,
-    pub(crate) ready_since: Option<Timestamp>,
+    ready_since: Option<RemoteDate>,
     /// The highest restart count of any container.
     pub(crate) restarts: i32,
     /// The total restart count of all containers.
@@ -46,8 +49,10 @@ pub(crate) struct Details {
     /// The node that an unscheduled DaemonSet pod targets.
     target_node: String,
     pub(crate) claims: PodClaims,
-    /// When the last container exited, if the pod has finished.
-    pub(crate) finished: Option<Timestamp>,
+    /// Only set if the pod has finished or is being deleted.
+    finished: Option<RemoteDate>,
+    /// Only set for active pods.
+    disrupted_since: Option<RemoteDate>,
     /// Exit codes of terminated containers, by name. Only set for failed pods.
     pub(crate) exit_codes: BTreeMap<String, i32>,
     /// The status of each condition, by type. Only set for failed pods.
@@ -108,6 +113,7 @@ static NO_DETAILS: Details = Details {
         is_shut_down: false,
     },
     finished: None,
+    disrupted_since: None,
     exit_codes: BTreeMap::new(),
     conditions: BTreeMap::new(),
 };
@@ -135,6 +141,31 @@ impl Entry for PodView {
     fn meta(&self) -> &Meta {
         &self.meta
     }
+
+    fn observe_dates(&mut self, previous: Option<&Self>, now: Timestamp) {
+        if let Some(date) = &mut self.ready_since {
+            date.observe(previous.and_then(|pod| pod.ready_since), now);
+        }
+
+        let Some(details) = &mut self.details else { return };
+        let previous = previous.map_or(&NO_DETAILS, Self::details);
+        if let Some(date) = &mut details.finished {
+            date.observe(previous.finished, now);
+        }
+        if let Some(date) = &mut details.disrupted_since {
+            date.observe(previous.disrupted_since, now);
+        }
+    }
+
+    fn shift_dates(&mut self, step: Step) {
+        let others = self
+            .details
+            .iter_mut()
+            .flat_map(|details| [&mut details.finished, &mut details.disrupted_since]);
+        for date in others.chain([&mut self.ready_since]).flatten() {
+            date.follow(step);
+        }
+    }
 }
 
 impl PodView {
@@ -159,9 +190,11 @@ impl PodView {
         let restarts = containers.iter().map(|container| container.restart_count).max();
         let restarts_total = count::sum(containers.iter().map(|container| container.restart_count));
 
-        let finished = match phase {
-            Phase::Succeeded | Phase::Failed => containers.iter().filter_map(finished_at).max(),
-            Phase::Pending | Phase::Unknown | Phase::Running => None,
+        let meta = Meta::of(&pod.metadata);
+        let (finished, disrupted_since) = if read::pod::has_finished(pod) || meta.is_terminating {
+            (Some(finish_time(pod, &containers).unwrap_or(meta.created)), None)
+        } else {
+            (None, disruption_time(pod))
         };
 
         let mut exit_codes = BTreeMap::new();
@@ -181,19 +214,17 @@ impl PodView {
         let details = Details {
             target_node: spec.and_then(target_node).unwrap_or_default(),
             claims: PodClaims::of(pod),
-            finished,
+            finished: finished.map(RemoteDate::new),
+            disrupted_since: disrupted_since.map(RemoteDate::new),
             exit_codes,
             conditions,
         };
 
         Self {
-            meta: Meta::of(&pod.metadata),
+            meta,
             node: read::pod::node_name(pod).unwrap_or_default().to_string(),
             phase,
-            ready_since: ready.map(|ready| {
-                let since = ready.last_transition_time.as_ref().map(|time| time.0);
-                since.unwrap_or_default()
-            }),
+            ready_since: ready.map(|ready| RemoteDate::new(transition_time(ready).unwrap_or_default())),
             restarts: restarts.unwrap_or_default(),
             restarts_total,
             details: if details == NO_DETAILS {
@@ -256,15 +287,30 @@ impl PodView {
         self.ready_since.is_some()
     }
 
+    pub(crate) fn ready_since(&self) -> Option<Timestamp> {
+        self.ready_since.map(RemoteDate::local)
+    }
+
+    /// When a pod that is no longer active has stopped.
+    pub(crate) fn finished_at(&self) -> Timestamp {
+        self.details()
+            .finished
+            .map_or(self.meta.created, RemoteDate::local)
+    }
+
+    /// Since when the condition `DisruptionTarget` has announced a deletion that has not happened.
+    pub(crate) fn disrupted_since(&self) -> Option<Timestamp> {
+        self.details().disrupted_since.map(RemoteDate::local)
+    }
+
     /// When the pod becomes available (`minReadySeconds`). `None` if it is not ready.
     pub(crate) fn available_at(&self, min_ready_seconds: i32) -> Option<Timestamp> {
-        let since = self.ready_since?;
-        // The node's clock may be ahead, so its timestamp counts only if necessary (`IsPodAvailable`).
+        let since = self.ready_since()?;
         if min_ready_seconds <= 0 {
             return Some(Timestamp::MIN);
         }
 
-        let seconds = jiff::SignedDuration::from_secs(i64::from(min_ready_seconds));
+        let seconds = SignedDuration::from_secs(i64::from(min_ready_seconds));
         Some(since.saturating_add(seconds).unwrap_or(Timestamp::MAX))
     }
 
@@ -279,7 +325,35 @@ impl PodView {
     }
 }
 
-fn finished_at(container: &ContainerStatus) -> Option<Timestamp> {
+fn transition_time(condition: &PodCondition) -> Option<Timestamp> {
+    condition.last_transition_time.as_ref().map(|time| time.0)
+}
+
+/// A kubelet that sets the condition stops the pod itself, however long that takes.
+fn disruption_time(pod: &Pod) -> Option<Timestamp> {
+    let condition = read::pod::condition(pod, DISRUPTION_TARGET)?;
+    let awaits_deletion = ConditionStatus::True.matches(&condition.status)
+        && condition.reason.as_deref() != Some("TerminationByKubelet");
+    awaits_deletion.then(|| transition_time(condition).unwrap_or_default())
+}
+
+/// When the last container exited, or else the pod became unready, or else its deletion was requested
+/// (`getFinishedTime`). The pod of a lost node fails without a report about its containers.
+fn finish_time(pod: &Pod, containers: &[ContainerStatus]) -> Option<Timestamp> {
+    let exits: Option<Vec<Timestamp>> = containers.iter().map(exit_time).collect();
+    let exited = exits.into_iter().flatten().max();
+    let unready = read::pod::ready(pod)
+        .filter(|ready| ConditionStatus::False.matches(&ready.status))
+        .and_then(transition_time);
+
+    exited.or(unready).or_else(|| {
+        let grace = pod.metadata.deletion_grace_period_seconds.unwrap_or_default();
+        let deadline = pod.metadata.deletion_timestamp.as_ref()?.0;
+        deadline.checked_sub(SignedDuration::from_secs(grace)).ok()
+    })
+}
+
+fn exit_time(container: &ContainerStatus) -> Option<Timestamp> {
     let terminated = container.state.as_ref()?.terminated.as_ref()?;
     terminated.finished_at.as_ref().map(|time| time.0)
 }

@@ -17,7 +17,8 @@ const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 pub(crate) fn plan(view: &View, set: &ReplicaSet, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
-    let (claimed, operations) = set.controller().claim(POD, &view.pods);
+    let is_eligible = |pod: &PodView| pod.is_active() || pod.meta.owner.is_some();
+    let (claimed, operations) = set.controller().claim_eligible(POD, &view.pods, &is_eligible);
     outcome.operations = operations;
     let active: Vec<&PodView> = claimed.iter().copied().filter(|pod| pod.is_active()).collect();
 

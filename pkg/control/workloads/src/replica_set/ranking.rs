@@ -38,7 +38,7 @@ fn order(a: &PodView, b: &PodView, on_node: &HashMap<&str, usize>, now: Timestam
         .then_with(|| a.is_ready().cmp(&b.is_ready()))
         .then_with(|| a.deletion_cost().cmp(&b.deletion_cost()))
         .then_with(|| pods_on_same_node(b, on_node).cmp(&pods_on_same_node(a, on_node)))
-        .then_with(|| match (a.ready_since, b.ready_since) {
+        .then_with(|| match (a.ready_since(), b.ready_since()) {
             (Some(a), Some(b)) => age(a, now).cmp(&age(b, now)),
             _ => Ordering::Equal,
         })

@@ -132,12 +132,9 @@ fn a_set_that_is_being_deleted_adopts_nothing() {
 #[test]
 fn a_refusal_is_in_the_status_until_pods_can_be_created() {
     let mut cluster = Simulation::new();
-    cluster.rejects_pods = true;
+    cluster.refused = Some(POD);
     cluster.create(SETS, set("web", 1));
-    for _ in 0..20 {
-        cluster.deliver(1);
-        cluster.step();
-    }
+    cluster.retry();
 
     let condition = &cluster.get(SETS, "web")["status"]["conditions"][0];
     assert_eq!(condition["type"], "ReplicaFailure");
@@ -147,7 +144,7 @@ fn a_refusal_is_in_the_status_until_pods_can_be_created() {
     cluster.run();
     assert!(cluster.get(SETS, "web")["status"]["conditions"].is_null());
 
-    cluster.rejects_pods = false;
+    cluster.refused = None;
     scale(&mut cluster, "web", 2);
     cluster.run();
     assert!(cluster.get(SETS, "web")["status"]["conditions"].is_null());
@@ -264,4 +261,58 @@ fn a_clock_step_does_not_change_a_back_off() {
         cluster.settle();
         assert_eq!(cluster.pod_creations(), 3);
     }
+}
+
+#[test]
+fn min_ready_seconds_elapse_whatever_the_node_is_ahead() {
+    for step_hours in [0, 5, 24, -24] {
+        let mut cluster = Simulation::new();
+        let mut object = set("web", 1);
+        object["spec"]["minReadySeconds"] = json!(30);
+        cluster.create(SETS, object);
+        cluster.run();
+
+        let tomorrow = cluster.now + SignedDuration::from_hours(24);
+        let name = cluster.pod_names().remove(0);
+        cluster.edit(POD, &name, |pod| {
+            pod["status"]["conditions"][0]["lastTransitionTime"] = json!(tomorrow.to_string());
+        });
+        cluster.run();
+
+        // Neither a step of the server's clock nor another change of the pod restarts the wait.
+        cluster.advance_clock(29);
+        cluster.step_clock(SignedDuration::from_hours(step_hours));
+        cluster.edit(POD, &name, |pod| pod["metadata"]["labels"]["a"] = json!("b"));
+        cluster.run();
+        assert!(cluster.get(SETS, "web")["status"]["availableReplicas"].is_null());
+
+        cluster.advance_clock(1);
+        cluster.run();
+        assert_eq!(cluster.get(SETS, "web")["status"]["availableReplicas"], 1);
+    }
+}
+
+#[test]
+fn a_finished_orphan_is_not_adopted() {
+    let mut cluster = Simulation::new();
+    cluster.insert(
+        POD,
+        json!({"metadata": {"name": "done", "labels": {"app": "web"}}}),
+    );
+    cluster.exit_pod("done", 0);
+    cluster.create(SETS, set("web", 1));
+    cluster.run();
+
+    assert!(cluster.pod("done")["metadata"]["ownerReferences"].is_null());
+}
+
+#[test]
+fn a_terminating_namespace_is_no_failure() {
+    let mut cluster = Simulation::new();
+    cluster.is_namespace_terminating = true;
+    cluster.create(SETS, set("web", 1));
+    cluster.settle();
+
+    assert!(cluster.pod_names().is_empty());
+    assert!(cluster.get(SETS, "web")["status"]["conditions"].is_null());
 }

@@ -118,7 +118,9 @@ impl Simulation {
 
     pub(crate) fn insert(&mut self, resource: ResourceName, mut object: Value) -> Value {
         let metadata = &mut object["metadata"];
-        if let Some(prefix) = metadata["generateName"].as_str() {
+        if let Some(prefix) = metadata["generateName"].as_str()
+            && metadata["name"].is_null()
+        {
             metadata["name"] = json!(format!("{prefix}{:05}", self.revision));
         }
 
@@ -196,8 +198,13 @@ impl Simulation {
     }
 
     fn handle_create(&mut self, resource: ResourceName, mut object: Value) -> Reply {
-        if resource == POD && self.rejects_pods {
-            return failure(403, "Forbidden", "no more pods");
+        if self.refused == Some(resource) {
+            return failure(403, "Forbidden", &format!("no more {}", resource.plural));
+        }
+        if self.is_namespace_terminating {
+            let mut reply = failure(403, "Forbidden", "unable to create new content");
+            reply.body["details"] = json!({"causes": [{"reason": "NamespaceTerminating"}]});
+            return reply;
         }
 
         let key = ObjectKey::new(meta::namespace(&object), meta::name(&object));
@@ -250,6 +257,10 @@ impl Simulation {
     ) -> Reply {
         if options["preconditions"]["uid"] != object["metadata"]["uid"] {
             return failure(409, "Conflict", "the object has another uid");
+        }
+        let revision = &options["preconditions"]["resourceVersion"];
+        if !revision.is_null() && *revision != object["metadata"]["resourceVersion"] {
+            return failure(409, "Conflict", "the object has been modified");
         }
 
         object["metadata"]["deletionTimestamp"] = json!(self.now.to_string());

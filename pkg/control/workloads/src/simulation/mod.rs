@@ -54,8 +54,9 @@ pub(crate) struct Simulation {
     pub(crate) now: Timestamp,
     /// The operations of all plans.
     pub(crate) log: Vec<Operation>,
-    /// The API refuses new pods.
-    pub(crate) rejects_pods: bool,
+    /// The API refuses new objects of this kind.
+    pub(crate) refused: Option<ResourceName>,
+    pub(crate) is_namespace_terminating: bool,
 }
 
 fn storage_key(resource: ResourceName, key: &ObjectKey) -> (&'static str, ObjectKey) {
@@ -108,7 +109,8 @@ impl Simulation {
             revision: 0,
             now: Timestamp::from_second(1_767_225_600).unwrap(),
             log: Vec::new(),
-            rejects_pods: false,
+            refused: None,
+            is_namespace_terminating: false,
         };
 
         for kind in Kind::ALL {
@@ -245,6 +247,14 @@ impl Simulation {
             }
         }
         panic!("no fixed point; the last writes:\n{}", self.last_writes());
+    }
+
+    /// Runs the controllers for a while, if a refused write keeps them from settling.
+    pub(crate) fn retry(&mut self) {
+        for _ in 0..20 {
+            self.deliver(1);
+            self.step();
+        }
     }
 
     fn last_writes(&self) -> String {

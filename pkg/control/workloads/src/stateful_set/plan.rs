@@ -25,7 +25,8 @@ type Pods<'a> = BTreeMap<i32, &'a PodView>;
 pub(crate) fn plan(view: &View, set: &StatefulSet, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
     let controller = set.controller();
-    let (claimed, operations) = controller.claim(POD, &view.pods);
+    let is_member = |pod: &PodView| set.ordinal(&pod.meta.key.name).is_some();
+    let (claimed, operations) = controller.claim_eligible(POD, &view.pods, &is_member);
     outcome.operations = operations;
 
     let pods: Pods<'_> = claimed
@@ -146,6 +147,7 @@ impl Rollout<'_> {
                         pods::create_claims(self.view, self.set, ordinal, outcome);
                     }
                     pods::update_claim_owners(self.view, self.set, ordinal, &pod.meta, outcome);
+                    pods::restore_labels(ordinal, &pod.meta, outcome);
                     !self.is_unavailable(pod)
                 }
             };
@@ -223,7 +225,8 @@ impl Rollout<'_> {
         true
     }
 
-    /// Deletes pods of an old template, highest ordinal first, up to `maxUnavailable`.
+    /// Deletes pods of an old template, highest ordinal first, up to `maxUnavailable`. Kubernetes 1.36 drops
+    /// that field by default (`MaxUnavailableStatefulSet`), but users of earlier releases may rely on it.
     fn update(&self, outcome: &mut Outcome) {
         let spec = &self.set.spec;
         let max_unavailable = match &spec.update_strategy.rolling_update.max_unavailable {

@@ -17,6 +17,8 @@ use crate::operation::{Operation, Outcome};
 use crate::view::View;
 
 pub(crate) const LABEL_REVISION: &str = "controller-revision-hash";
+const LABEL_NAME: &str = "statefulset.kubernetes.io/pod-name";
+const LABEL_INDEX: &str = "apps.kubernetes.io/pod-index";
 
 pub(super) fn create(
     view: &View,
@@ -29,12 +31,26 @@ pub(super) fn create(
     let name = format!("{set_name}-{ordinal}");
     let existing = existing_claims(view, set, ordinal);
 
-    // A pod would never start with a claim that is being deleted.
     if existing
         .iter()
-        .any(|claim| claim.meta.is_terminating || retention::is_condemned(set, &name, claim))
+        .any(|claim| retention::is_condemned(set, &name, claim))
     {
         return;
+    }
+
+    let key = ObjectKey::new(&set.meta.key.namespace, &name);
+    let obstacle = match view.pods.get(&key) {
+        Some(other) if other.meta.is_terminating => return,
+        Some(_) => Some(format!("pods {name:?} already exists")),
+        // A pod would never start with a claim that is being deleted.
+        None => existing
+            .iter()
+            .find(|claim| claim.meta.is_terminating)
+            .map(|claim| format!("pvc {} is being deleted", claim.meta.key.name)),
+    };
+    if let Some(obstacle) = obstacle {
+        let message = format!("Create Pod {name} in StatefulSet {set_name} failed error: {obstacle}");
+        return outcome.add(Operation::warning("FailedCreate", message));
     }
 
     for claim in existing {
@@ -47,9 +63,11 @@ pub(super) fn create(
         .template
         .pod(&set.meta.key.namespace, set.controller().reference());
     manifest.set_name(&name);
+    // The server ignores the prefix, but webhooks can derive the name of the workload from it.
+    manifest.set_name_prefix(set_name);
     manifest.set_label(LABEL_REVISION, &revision.meta.key.name);
-    manifest.set_label("statefulset.kubernetes.io/pod-name", &name);
-    manifest.set_label("apps.kubernetes.io/pod-index", &ordinal.to_string());
+    manifest.set_label(LABEL_NAME, &name);
+    manifest.set_label(LABEL_INDEX, &ordinal.to_string());
     manifest.set_spec_field("hostname", json!(name));
     if !set.spec.service_name.is_empty() {
         manifest.set_spec_field("subdomain", json!(set.spec.service_name));
@@ -63,8 +81,21 @@ pub(super) fn create(
     });
     outcome.add(Operation::normal(
         "SuccessfulCreate",
-        format!("create Pod {name} in StatefulSet {set_name} successful"),
+        format!("Create Pod {name} in StatefulSet {set_name} successful"),
     ));
+}
+
+/// Labels a pod that was adopted or edited, so that a Service for this one member selects it.
+pub(super) fn restore_labels(ordinal: i32, pod: &Meta, outcome: &mut Outcome) {
+    // The adoption comes first, because it changes the pod's version.
+    if pod.owner.is_some() && pod.labels.get(LABEL_NAME) != Some(&pod.key.name) {
+        let labels = json!({LABEL_NAME: pod.key.name, LABEL_INDEX: ordinal.to_string()});
+        outcome.add(Operation::patch(
+            POD,
+            pod,
+            json!({"metadata": {"labels": labels}}),
+        ));
+    }
 }
 
 pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
@@ -77,7 +108,7 @@ pub(super) fn delete(set: &StatefulSet, pod: &Meta, outcome: &mut Outcome) {
     outcome.add(Operation::normal(
         "SuccessfulDelete",
         format!(
-            "delete Pod {} in StatefulSet {} successful",
+            "Delete Pod {} in StatefulSet {} successful",
             pod.key.name, set.meta.key.name
         ),
     ));
@@ -132,12 +163,15 @@ pub(super) fn create_claims(view: &View, set: &StatefulSet, ordinal: i32, outcom
             continue;
         }
 
-        let mut claim = Manifest::new(template.clone(), &set.meta.key.namespace);
+        let mut claim = Manifest::with_owners(template.clone(), &set.meta.key.namespace);
         claim.set_name(&claim_name);
         for (label, value) in &set.spec.match_labels {
             claim.set_label(label, value);
         }
-        if let Some(owner) = retention::set_reference(set) {
+        // With other owners, `update_claim_owners` decides whether the retention policy applies.
+        if !claim.has_owners()
+            && let Some(owner) = retention::set_reference(set)
+        {
             claim.set_owner(owner);
         }
 

@@ -250,3 +250,80 @@ fn a_failed_pod_is_replaced_under_its_name() {
     assert_eq!(pod["status"]["phase"], "Running");
     assert_ne!(pod["metadata"]["uid"], uid);
 }
+
+#[test]
+fn max_unavailable_applies_without_a_feature_gate() {
+    let mut cluster = Simulation::new();
+    cluster.create(SETS, set(3));
+    cluster.run();
+
+    edit(
+        &mut cluster,
+        "/spec/updateStrategy/rollingUpdate",
+        json!({"maxUnavailable": 2}),
+    );
+    edit(&mut cluster, IMAGE, json!("v2"));
+    cluster.settle();
+    assert_eq!(cluster.running_pod_count(), 1);
+}
+
+#[test]
+fn only_pods_with_the_name_of_a_member_are_adopted_and_labeled() {
+    let mut cluster = Simulation::new();
+    for name in ["db-0", "db-client"] {
+        cluster.insert(POD, json!({"metadata": {"name": name, "labels": {"app": "db"}}}));
+    }
+    cluster.create(SETS, set(1));
+    cluster.settle();
+
+    assert!(cluster.pod("db-client")["metadata"]["ownerReferences"].is_null());
+    let member = &cluster.pod("db-0")["metadata"];
+    assert_eq!(member["ownerReferences"][0]["name"], "db");
+    assert_eq!(member["labels"]["statefulset.kubernetes.io/pod-name"], "db-0");
+}
+
+#[test]
+fn a_member_is_created_once_its_name_is_free() {
+    let mut cluster = Simulation::new();
+    cluster.insert(POD, json!({"metadata": {"name": "db-0"}}));
+    cluster.create(SETS, set(1));
+    cluster.run();
+    assert!(cluster.events("SuccessfulCreate").is_empty());
+    assert!(cluster.events("FailedCreate")[0].ends_with("already exists"));
+
+    cluster.delete(POD, "db-0");
+    cluster.run();
+    assert_eq!(pods(&cluster), [("db-0", "v1")]);
+    assert_eq!(cluster.pod("db-0")["metadata"]["generateName"], "db-");
+}
+
+#[test]
+fn a_claim_that_is_being_deleted_is_reported() {
+    let mut cluster = Simulation::new();
+    let mut object = set(1);
+    object["spec"]["volumeClaimTemplates"][0]["metadata"]["finalizers"] =
+        json!(["example.com/keep", "kubernetes.io/pvc-protection"]);
+    cluster.create(SETS, object);
+    cluster.run();
+
+    cluster.delete(Kind::PersistentVolumeClaim.resource(), "data-db-0");
+    cluster.delete(POD, "db-0");
+    cluster.run();
+    assert!(cluster.pod_names().is_empty());
+    assert!(cluster.events("FailedCreate")[0].ends_with("pvc data-db-0 is being deleted"));
+}
+
+#[test]
+fn claims_have_the_owners_of_their_template() {
+    let mut cluster = Simulation::new();
+    let owner = json!({"apiVersion": "example.com/v1", "kind": "Database", "name": "main", "uid": "m"});
+    let mut object = set(1);
+    object["spec"]["volumeClaimTemplates"][0]["metadata"]["ownerReferences"] = json!([owner]);
+    object["spec"]["persistentVolumeClaimRetentionPolicy"] = json!({"whenDeleted": "Delete"});
+    cluster.create(SETS, object);
+    cluster.run();
+
+    let owners = &cluster.get(Kind::PersistentVolumeClaim, "data-db-0")["metadata"]["ownerReferences"];
+    assert_eq!(owners[0], owner);
+    assert_eq!(owners[1]["name"], "db");
+}

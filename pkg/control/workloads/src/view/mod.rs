@@ -16,7 +16,7 @@ use svcnet_runtime::undecodable::is_placeholder;
 use svcnet_runtime::{Change, Index, ResourceName, WholeObject};
 
 use self::objects::Objects;
-use self::pod_failures::PodFailures;
+use self::pod_failures::{PodFailures, SERIES_TTL};
 use self::records::Records;
 use self::storage::StorageIndex;
 use crate::clock::Step;
@@ -48,7 +48,7 @@ pub(crate) enum Event {
     StoredPod(Box<Pod>, WriteKind),
     /// The server no longer has the object with this uid.
     Deleted(ResourceName, ObjectKey, String),
-    /// Why the last pod creation for an object failed, if it did.
+    /// Why the last creation of a pod or a ReplicaSet for an object failed, if it did.
     CreateFailure(Key, Option<String>),
     Scale(Target, ScaleResult),
     /// The server has an attachment of the volume to this node, which the view lacked.
@@ -124,7 +124,9 @@ pub(crate) struct View {
     pub(crate) records: Records,
     pub(crate) scales: Scales,
     pub(crate) pod_failures: PodFailures,
-    /// Why pods of these objects could not be created.
+    /// When the deleted pods of a Job failed, latest first, by the uid of the Job.
+    pub(crate) deleted_job_pods: BTreeMap<String, Vec<Timestamp>>,
+    /// Why the pods or the ReplicaSet of these objects could not be created.
     pub(crate) create_failures: BTreeMap<Key, String>,
     /// `--default-local-storage-path`, if it is set.
     pub(crate) storage_path: Option<String>,
@@ -324,6 +326,7 @@ impl View {
 
     pub(crate) fn shift_timers(&mut self, step: Step) {
         self.pod_failures.shift_timers(step);
+        step.shift(self.deleted_job_pods.values_mut().flatten());
         self.records.shift_timers(step);
         self.scales.shift_timers(step);
         self.pods.shift_timers(step);
@@ -335,6 +338,11 @@ impl View {
     /// Removes created objects that the watch never reported.
     pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<ObjectChange> {
         self.pod_failures.expire(now);
+        self.deleted_job_pods.retain(|_, failures| {
+            failures
+                .first()
+                .is_some_and(|last| now.duration_since(*last) < SERIES_TTL)
+        });
         self.scales.expire(now);
 
         let mut all = Vec::new();
@@ -374,10 +382,15 @@ fn object_change<V: Entry>(kind: Kind, object: ObjectKey, old: Option<V>) -> Obj
 fn store<V: Entry>(
     objects: &mut Objects<V>,
     key: &ObjectKey,
-    object: V,
+    mut object: V,
     write: WriteKind,
     now: Timestamp,
 ) -> Option<Option<V>> {
+    let previous = objects
+        .get(key)
+        .filter(|previous| previous.meta().uid == object.meta().uid);
+    object.observe_dates(previous, now);
+
     match write {
         WriteKind::Create => objects.apply_created(key, object, now),
         WriteKind::Update => objects.apply(key, object),
@@ -394,7 +407,7 @@ fn apply_change<K: kube::Resource, V: Entry>(
     match change {
         Change::Apply(object) => {
             let key = ObjectKey::of(object.meta());
-            match objects.apply(&key, reduce(&object)) {
+            match store(objects, &key, reduce(&object), WriteKind::Update, now) {
                 Some(old) => vec![(key, old)],
                 None => Vec::new(),
             }
@@ -428,7 +441,7 @@ fn apply_change<K: kube::Resource, V: Entry>(
                     continue;
                 }
 
-                if let Some(old) = objects.apply(&key, reduce(&object)) {
+                if let Some(old) = store(objects, &key, reduce(&object), WriteKind::Update, now) {
                     changes.push((key, old));
                 }
             }

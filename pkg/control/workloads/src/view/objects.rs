@@ -126,6 +126,9 @@ impl<V: Entry> Objects<V> {
     pub(crate) fn shift_timers(&mut self, step: Step) {
         let timers = self.created.iter_mut().chain(&mut self.unconfirmed);
         step.shift(timers.map(|(since, _)| since));
+        for object in self.entries.values_mut() {
+            object.shift_dates(step);
+        }
     }
 
     /// The created objects that the watch did not report in time.

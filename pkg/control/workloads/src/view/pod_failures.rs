@@ -13,7 +13,7 @@ use crate::object::meta::Meta;
 const DELAY_FIRST_SECONDS: i64 = 1;
 const DELAY_MAX_SECONDS: i64 = 15 * 60;
 /// A series of failures is forgotten after this time without another one.
-const SERIES_TTL: SignedDuration = SignedDuration::from_secs(2 * DELAY_MAX_SECONDS);
+pub(super) const SERIES_TTL: SignedDuration = SignedDuration::from_secs(2 * DELAY_MAX_SECONDS);
 
 #[derive(Debug, Default)]
 pub(crate) struct PodFailures(BTreeMap<SeriesKey, Series>);

@@ -6,6 +6,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod expiry;
 mod volumes;
 
 use std::collections::BTreeMap;

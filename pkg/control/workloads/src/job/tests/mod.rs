@@ -1,3 +1,5 @@
+mod replacement;
+
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, POD};
@@ -431,4 +433,60 @@ fn orphans_are_adopted_and_counted_and_others_released() {
     cluster.exit_pod(&pods[0], 0);
     cluster.run();
     assert_eq!(result(&cluster).succeeded, 1);
+}
+
+#[test]
+fn the_ttl_applies_to_a_job_of_another_controller_unless_it_was_extended() {
+    let mut cluster = cluster(json!({"managedBy": "example.com/queue", "ttlSecondsAfterFinished": 30}));
+    let complete =
+        json!({"type": "Complete", "status": "True", "lastTransitionTime": cluster.now.to_string()});
+    cluster.edit(JOBS.resource(), "job", |job| {
+        job["status"]["conditions"] = json!([complete])
+    });
+    cluster.run();
+    assert!(cluster.pod_names().is_empty());
+
+    // The watch reports the extension only after the first TTL has passed.
+    cluster.edit(JOBS.resource(), "job", |job| {
+        job["spec"]["ttlSecondsAfterFinished"] = json!(60)
+    });
+    cluster.advance_clock(30);
+    cluster.step();
+    cluster.run();
+    assert_eq!(cluster.list(JOBS.resource()).len(), 1);
+
+    cluster.advance_clock(30);
+    cluster.run();
+    assert!(cluster.list(JOBS.resource()).is_empty());
+}
+
+#[test]
+fn pods_that_a_success_policy_stops_have_not_failed() {
+    let mut cluster = cluster(json!({
+        "parallelism": 3,
+        "completions": 3,
+        "completionMode": "Indexed",
+        "successPolicy": {"rules": [{"succeededCount": 1}]},
+    }));
+    let pod = active_pods(&cluster).remove(0);
+    cluster.exit_pod(&pod, 0);
+    cluster.run();
+
+    assert_eq!(
+        result(&cluster),
+        JobResult::new(1, 0, &["SuccessCriteriaMet", "Complete"])
+    );
+}
+
+#[test]
+fn the_longest_name_leaves_room_for_the_index() {
+    let mut cluster = cluster(json!({"completionMode": "Indexed"}));
+    let spec = cluster.get(JOBS, "job")["spec"].clone();
+    cluster.create(JOBS, json!({"metadata": {"name": "a".repeat(61)}, "spec": spec}));
+    cluster.run();
+
+    assert_eq!(
+        cluster.list(POD)[0]["metadata"]["generateName"],
+        "a".repeat(55) + "-0-"
+    );
 }
