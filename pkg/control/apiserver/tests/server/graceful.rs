@@ -47,6 +47,20 @@ async fn delete(server: &TestServer, name: &str, options: Value) -> Reply {
 }
 
 #[tokio::test]
+async fn a_negative_grace_period_becomes_one_second() {
+    let server = TestServer::start().await;
+    let created = server.post(PODS, &pod("p", "", -1)).await.assert_code(201);
+    assert_eq!(created["spec"]["terminationGracePeriodSeconds"], 1);
+
+    let mut changed = created.clone();
+    changed["spec"]["terminationGracePeriodSeconds"] = json!(-5);
+    let updated = server.put(&format!("{PODS}/p"), &changed).await.assert_code(200);
+    assert_eq!(updated["spec"], created["spec"]);
+
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn a_pod_on_a_node_is_deleted_when_its_node_confirms() {
     let server = start_with_node().await;
     create_running_pod(&server, &pod("p", "n1", 3600)).await;

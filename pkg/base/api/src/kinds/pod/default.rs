@@ -13,6 +13,14 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
     default_spec(spec);
     set_default(spec, "enableServiceLinks", true);
 
+    // As `Convert_v1_Pod_To_core_Pod` does. A stored value stays, so that a status write leaves the spec alone.
+    if let Some(grace) = spec.get_mut("terminationGracePeriodSeconds")
+        && grace.as_i64().is_some_and(i64::is_negative)
+        && old.is_none_or(|old| old["spec"]["terminationGracePeriodSeconds"] != *grace)
+    {
+        *grace = 1.into();
+    }
+
     match old {
         // As the admission plugin ServiceAccount does.
         None if is_mirror => {}
