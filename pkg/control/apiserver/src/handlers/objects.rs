@@ -512,7 +512,7 @@ impl Call {
         let registry = &self.server.registry;
         let kind = self.info.kind;
         let request = self.request(&options);
-        let has_revision = !object::meta_text(&object, "resourceVersion").is_empty();
+        let has_revision = !matches!(object::meta_text(&object, "resourceVersion"), "" | "0");
         // A client that specifies a resourceVersion expects an existing object.
         let is_create = kind.create_on_update && request.subresource.is_none() && !has_revision;
 

@@ -50,7 +50,8 @@ pub(super) fn prepare(
     }
 
     let revision = object::meta_text(&desired, "resourceVersion");
-    if !revision.is_empty() && revision != stored.entry.revision.to_string() {
+    // As in Kubernetes, "0" is the same as no revision.
+    if !matches!(revision, "" | "0") && revision != stored.entry.revision.to_string() {
         return Err(ApiError::conflict(request.kind, &request.name, MODIFIED));
     }
 

@@ -112,6 +112,29 @@ async fn an_object_is_created_read_updated_and_deleted() {
 }
 
 #[tokio::test]
+async fn revision_zero_is_the_same_as_none() {
+    let server = TestServer::start().await;
+    let object =
+        |value: &str| json!({"metadata": {"name": "a", "resourceVersion": "0", "labels": {"x": value}}});
+
+    server
+        .post("/api/v1/nodes", &object("old"))
+        .await
+        .assert_code(201);
+    for (path, value) in [("/api/v1/nodes/a", "new"), ("/api/v1/nodes/a/status", "newer")] {
+        let updated = server.put(path, &object(value)).await.assert_code(200);
+        assert_eq!(updated["metadata"]["labels"]["x"], value);
+    }
+
+    // An update creates a missing Lease, but needs a revision to change one.
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/default/leases/a";
+    server.put(lease, &object("old")).await.assert_code(201);
+    server.put(lease, &object("new")).await.assert_code(422);
+
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn the_status_is_written_separately() {
     let server = TestServer::start().await;
     server.post(SERVICES, &service("web", "10.96.1.1")).await;
