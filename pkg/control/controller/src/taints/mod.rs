@@ -288,7 +288,8 @@ impl Controller for TaintController {
                 taints,
             } => {
                 // The patch replaces the whole list, so it must apply to the state that the list was computed
-                // from.
+                // from. Null removes it, as Kubernetes omits an empty list.
+                let taints = (!taints.is_empty()).then_some(taints);
                 let patch = version.conditional(json!({"spec": {"taints": taints}}));
                 ignore_not_found(merge::<Node>(&Api::all(client), &node.name, patch).await)
             }

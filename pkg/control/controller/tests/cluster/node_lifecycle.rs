@@ -120,6 +120,7 @@ async fn a_node_dies_with_its_lease_and_comes_back_with_it() {
     start_role(&cluster).await;
     wait_for_value(ready, async || node_ready(&cluster).await).await;
     wait_for_value(vec![], async || node_taints(&nodes).await).await;
+    assert_eq!(nodes.get("server").await.unwrap().spec.unwrap().taints, None);
     wait_for_value(readiness("True", None), async || pod_ready(&cluster, "a").await).await;
     assert_eq!(pod_ready(&cluster, "down").await, readiness("False", None));
 }
