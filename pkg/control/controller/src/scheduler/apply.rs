@@ -36,10 +36,13 @@ pub(super) async fn apply(plan: Plan, writer: &mut Writer<Event>) -> Result<(), 
         Plan::Report {
             pod,
             uid,
+            generation,
             reason,
             message,
         } => {
-            if let Err(error) = set_not_scheduled(&writer.client, &pod, &uid, reason, &message).await {
+            if let Err(error) =
+                set_not_scheduled(&writer.client, &pod, &uid, generation, reason, &message).await
+            {
                 writer.stored.push(Event::ReportFailed(pod));
                 return Err(error);
             }
@@ -76,15 +79,17 @@ async fn set_not_scheduled(
     client: &kube::Client,
     pod: &ObjectKey,
     uid: &str,
+    generation: Option<i64>,
     reason: &str,
     message: &str,
 ) -> Result<(), Error> {
-    let condition = condition(
+    let mut condition = condition(
         "PodScheduled",
         ConditionStatus::False,
         Some(reason),
         Some(&printable(message)),
     );
+    condition["observedGeneration"] = json!(generation);
     let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}}));
 
     let pods: Api<Pod> = Api::namespaced(client.clone(), &pod.namespace);

@@ -72,6 +72,7 @@ pub(crate) enum Plan {
     Report {
         pod: ObjectKey,
         uid: String,
+        generation: Option<i64>,
         reason: &'static str,
         message: String,
     },
@@ -108,7 +109,7 @@ impl SchedulerController {
             }
 
             let placement = state.map(|state| &state.placement);
-            let Some(Placement::Pending { uid, .. }) = placement else {
+            let Some(Placement::Pending { uid, generation, .. }) = placement else {
                 self.pending.remove(&key);
                 continue;
             };
@@ -117,6 +118,9 @@ impl SchedulerController {
             if self.pending.get(&key).is_none_or(|pending| pending.uid != *uid) {
                 self.pending
                     .insert(key.clone(), PendingPod::new(uid, Instant::now()));
+            }
+            if let Some(pending) = self.pending.get_mut(&key) {
+                pending.observe_generation(*generation);
             }
 
             mark(key);
@@ -262,6 +266,7 @@ impl SchedulerController {
         Some(Plan::Report {
             pod: pod.clone(),
             uid: pending.uid.clone(),
+            generation: pending.generation,
             reason: reason.condition_reason(),
             message: reason.to_string(),
         })
@@ -344,7 +349,7 @@ impl Controller for SchedulerController {
         let pending = self.pending.get_mut(pod)?;
         pending.record_attempt(now);
         let PodState { pod_info, placement } = self.view.pods.get(pod)?.clone();
-        let Placement::Pending { uid, constraints } = placement else {
+        let Placement::Pending { uid, constraints, .. } = placement else {
             return None;
         };
 

@@ -25,6 +25,7 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(super) struct PendingPod {
     pub(super) uid: String,
+    pub(super) generation: Option<i64>,
     /// The number of failed provisionings on each node.
     pub(super) provisioning_failures: BTreeMap<String, u32>,
     since: Instant,
@@ -47,6 +48,7 @@ impl PendingPod {
     pub(super) fn new(uid: &str, now: Instant) -> Self {
         Self {
             uid: uid.to_string(),
+            generation: None,
             provisioning_failures: BTreeMap::new(),
             since: now,
             last_attempt: now,
@@ -62,6 +64,14 @@ impl PendingPod {
         self.binding_since = None;
         self.backoff = None;
         self.reported = None;
+    }
+
+    /// The condition names the generation, so a new one needs another report.
+    pub(super) fn observe_generation(&mut self, generation: Option<i64>) {
+        if self.generation != generation {
+            self.generation = generation;
+            self.reported = None;
+        }
     }
 
     pub(super) fn record_attempt(&mut self, now: Instant) {

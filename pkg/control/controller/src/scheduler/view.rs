@@ -44,6 +44,7 @@ pub(super) enum Placement {
     Bound(SharedKey),
     Pending {
         uid: String,
+        generation: Option<i64>,
         constraints: Box<Constraints>,
     },
     /// Another scheduler is about to bind the pod, usually once the pods that it has preempted are gone.
@@ -79,6 +80,7 @@ impl PodState {
             Some(node) => Placement::Bound(node),
             None if is_schedulable(pod) => Placement::Pending {
                 uid: pod.metadata.uid.clone()?,
+                generation: pod.metadata.generation,
                 constraints: Box::new(Constraints::of(watched, &pod_info)),
             },
             None if pod.metadata.deletion_timestamp.is_some() => return None,

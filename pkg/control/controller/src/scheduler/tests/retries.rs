@@ -106,3 +106,17 @@ async fn a_gated_pod_is_left_alone_and_then_follows_its_new_selector() {
     assert_eq!(marked_by_pod(&mut controller, released), ["a"]);
     assert_eq!(plan(&mut controller, "a").unwrap(), "bind pod default/a to n2");
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_generation_of_an_unschedulable_pod_is_reported_once() {
+    let mut controller = with_reported_pod().await;
+    let mut changed = PodWithRequests::clone(&pod("a", "", "Pending"));
+    changed.pod.metadata.generation = Some(2);
+    assert_eq!(marked_by_pod(&mut controller, Arc::new(changed)), ["a"]);
+
+    let Some(Plan::Report { generation, .. }) = controller.plan(&ObjectKey::new("default", "a")) else {
+        panic!("no report");
+    };
+    assert_eq!(generation, Some(2));
+    assert_eq!(plan(&mut controller, "a"), None);
+}
