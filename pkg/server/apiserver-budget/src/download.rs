@@ -4,6 +4,7 @@
 //! budget. When the budget is exhausted, clients that have held a reservation for too long are disconnected.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use svcnet_api::ApiError;
 use svcnet_store::{Collection, Entry, Store};
 use svcnet_sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::memory::{Grant, Memory, Reservation};
@@ -22,6 +23,8 @@ use super::{Allowance, ClientClass};
 
 /// The maximum number of response bytes that a connection buffers.
 const BUFFER_BYTES: usize = 512 << 10;
+/// How often a waiting request looks for downloads that have become too old.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of pinned lists that fill a client's share. It bounds their buffers.
 const PINNED_LISTS_MAX: usize = 8;
 
@@ -162,9 +165,19 @@ impl Download {
             return Ok(());
         }
 
-        let downloads = &self.allowance.level.downloads;
-        downloads.evict();
-        let grant = downloads.memory.acquire(&self.allowance.client, 0, bytes).await?;
+        let Allowance {
+            level,
+            client,
+            deadline,
+            ..
+        } = self.allowance.clone();
+        let mut granted = pin!(level.downloads.memory.acquire(&client, 0, bytes, deadline));
+        let grant = loop {
+            level.downloads.evict();
+            if let Ok(grant) = timeout(EVICTION_INTERVAL, &mut granted).await {
+                break grant?;
+            }
+        };
         self.add_grant(grant);
         Ok(())
     }

@@ -14,6 +14,7 @@ use svcnet_apiserver_object::weight;
 use svcnet_store::Entry;
 use svcnet_sync::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::Instant;
 
 use super::PriorityLevel;
 use super::memory::{Grant, Reservation};
@@ -48,6 +49,7 @@ pub struct Job {
 struct Inner {
     level: Arc<PriorityLevel>,
     client: Arc<str>,
+    deadline: Option<Instant>,
     state: Mutex<State>,
 }
 
@@ -68,10 +70,11 @@ struct State {
 }
 
 impl Job {
-    pub(super) fn new(level: Arc<PriorityLevel>, client: Arc<str>) -> Self {
+    pub(super) fn new(level: Arc<PriorityLevel>, client: Arc<str>, deadline: Option<Instant>) -> Self {
         let inner = Inner {
             level,
             client,
+            deadline,
             state: Mutex::default(),
         };
         Self {
@@ -152,7 +155,10 @@ impl Job {
         if !self.try_reserve(bytes) {
             let reserved = self.reserved();
             let Inner { level, client, .. } = &*self.inner;
-            let grant = level.jobs.acquire(client, reserved, bytes - reserved).await?;
+            let grant = level
+                .jobs
+                .acquire(client, reserved, bytes - reserved, self.inner.deadline)
+                .await?;
             self.inner.state.lock().reservation.add(grant);
         }
 
@@ -198,7 +204,9 @@ impl Job {
     /// Call before waiting for a webhook. Releases the parser's memory, and also the overflow slot unless the
     /// decoded objects do not fit into the pool.
     pub fn prepare_wait(&self) {
-        let Inner { level, client, state } = &*self.inner;
+        let Inner {
+            level, client, state, ..
+        } = &*self.inner;
         let mut state = state.lock();
         let needed = state.needed;
         let had_overflow_slot = state.reservation.has_overflow_slot();

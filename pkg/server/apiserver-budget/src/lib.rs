@@ -35,6 +35,7 @@ use svcnet_api::{ApiError, Reason};
 use svcnet_apiserver_auth::{Role, User};
 use svcnet_apiserver_object::size::OBJECT_MEMORY_MAX;
 use svcnet_sync::RwLock;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::download::Download;
@@ -99,6 +100,8 @@ pub struct Allowance {
     client: Arc<str>,
     /// Closes the client's connection when cancelled.
     abort: CancellationToken,
+    /// When all waits for memory end. Without it, each has its own timeout.
+    deadline: Option<Instant>,
 }
 
 impl Budget {
@@ -151,13 +154,14 @@ impl Budget {
             level: level.clone(),
             client,
             abort,
+            deadline: None,
         }
     }
 
     /// The job that is running in this task, or else a new one of the server itself.
     pub fn job(&self) -> Job {
         Job::current()
-            .unwrap_or_else(|| Job::new(self.levels.read().system.clone(), "system:apiserver".into()))
+            .unwrap_or_else(|| Job::new(self.levels.read().system.clone(), "system:apiserver".into(), None))
     }
 }
 
@@ -205,6 +209,11 @@ impl Allowance {
         }
     }
 
+    /// Makes all waits of a write share one timeout, so that it does not start after its client got 504.
+    pub fn start_deadline(&mut self) {
+        self.deadline = Some(Instant::now() + memory::WAIT_MAX);
+    }
+
     /// Counts a request whose URL and headers take `head_bytes`.
     pub fn request(&self, head_bytes: usize) -> Result<Share, ApiError> {
         // Headers have their own share, so that a request is not refused while its client's bodies queue.
@@ -245,7 +254,7 @@ impl Allowance {
         let _buffered = upload_queue
             .try_acquire(&self.client, bytes.min(STREAM_WINDOW_BYTES as usize))
             .ok_or_else(too_many_requests)?;
-        memory::wait(uploads.acquire(&self.client, bytes)).await
+        memory::wait(self.deadline, uploads.acquire(&self.client, bytes)).await
     }
 
     /// A download that holds nothing yet.
@@ -254,7 +263,7 @@ impl Allowance {
     }
 
     pub fn job(&self) -> Job {
-        Job::new(self.level.clone(), self.client.clone())
+        Job::new(self.level.clone(), self.client.clone(), self.deadline)
     }
 }
 

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use svcnet_api::ApiError;
+use tokio::time::{Instant, timeout_at};
 
 use super::pool::{Capacity, Pool, Share};
 use super::too_many_requests;
 
 /// How long a request waits before it gets 429. That is just below the timeout of a write, 34 s, because
 /// clients repeat a write after 429, but not after 504.
-const WAIT_MAX: Duration = Duration::from_secs(30);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The smallest request that may take the overflow slot, unless it already holds a part of the pool.
 const OVERFLOW_BYTES_MIN: usize = 1 << 20;
 
@@ -72,9 +73,10 @@ impl Memory {
         client: &Arc<str>,
         reserved: usize,
         missing: usize,
+        deadline: Option<Instant>,
     ) -> Result<Grant, ApiError> {
         let may_overflow = self.may_overflow(client, reserved, missing);
-        wait(async {
+        wait(deadline, async {
             tokio::select! {
                 biased;
                 share = self.pool.acquire(client, missing) => Grant::Bytes(missing, share),
@@ -90,9 +92,13 @@ impl Memory {
 }
 
 /// Waits for memory, or fails with 429.
-pub(super) async fn wait<T>(grant: impl Future<Output = T>) -> Result<T, ApiError> {
+pub(super) async fn wait<T>(
+    deadline: Option<Instant>,
+    grant: impl Future<Output = T>,
+) -> Result<T, ApiError> {
     metrics::counter!("svcnet_apiserver_memory_waits_total").increment(1);
-    let granted = tokio::time::timeout(WAIT_MAX, grant).await;
+    let deadline = deadline.unwrap_or_else(|| Instant::now() + WAIT_MAX);
+    let granted = timeout_at(deadline, grant).await;
     granted.map_err(|_| too_many_requests())
 }
 

@@ -152,6 +152,18 @@ async fn check_upload_queue(memory_mib: u64, length: usize) {
     assert_eq!(queue.remove(0).await.unwrap_err().reason, Reason::TooManyRequests);
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_waits_of_a_write_share_one_deadline() {
+    let budget = Budget::new(Limits::default());
+    let mut helm = allowance(&budget, "helm");
+    let running = helm.job();
+    assert!(running.try_reserve(6 * MIB));
+
+    helm.start_deadline();
+    tokio::time::sleep(memory::WAIT_MAX * 2).await;
+    assert!(helm.job().reserve(MIB).now_or_never().unwrap().is_err());
+}
+
 fn is_overflow_slot_free(budget: &Budget) -> bool {
     allowance(budget, "other").job().try_reserve(usize::MAX)
 }

@@ -256,7 +256,11 @@ impl Call {
         Ok(download)
     }
 
-    async fn start_write(self, body: Body) -> Result<Response, ApiError> {
+    async fn start_write(mut self, body: Body) -> Result<Response, ApiError> {
+        // The deletion of a collection has a longer timeout.
+        if self.info.verb != Verb::DeleteCollection {
+            self.allowance.start_deadline();
+        }
         let body = request_body::read(body, &self.allowance).await?;
         let download = self.reserve_response(body.len()).await?;
 
