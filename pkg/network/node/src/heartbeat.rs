@@ -36,8 +36,9 @@ pub(crate) const LEASE_DURATION: Duration = Duration::from_secs(LEASE_SECONDS as
 const KUBELET_LEASE_SECONDS: u8 = 40;
 /// The renewal interval, which allows two lost renewals before the Lease expires.
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// The renewal timeout. A slower renewal is abandoned: the next one may find a working connection.
-const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
+/// A slower request is abandoned: the next one may find a working connection. This is not the timeout of a
+/// whole renewal, which takes two requests after a failure, and would then keep failing on slow disks.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 struct Heartbeat<'a> {
     leases: Api<Lease>,
@@ -77,15 +78,12 @@ pub(crate) async fn run(
             continue;
         }
 
-        let renewal = async {
-            if has_kubelet {
-                heartbeat.hand_over().await
-            } else {
-                heartbeat.renew_or_acquire().await
-            }
+        let renewal = if has_kubelet {
+            heartbeat.hand_over().await
+        } else {
+            heartbeat.renew_or_acquire().await
         };
-        let renewal = timeout(RENEW_TIMEOUT, renewal).await;
-        let has_succeeded = matches!(renewal, Ok(Ok(_)));
+        let has_succeeded = renewal.is_ok();
         is_handed_over = has_kubelet && has_succeeded;
 
         if has_kubelet {
@@ -100,13 +98,12 @@ pub(crate) async fn run(
         }
 
         let (new_owner, failure) = match renewal {
-            Ok(Ok(new_owner)) => (Some(new_owner), None),
+            Ok(new_owner) => (Some(new_owner), None),
             // If the server has no Leases, other hosts cannot be detected, and the Node is registered anyway.
-            Ok(Err(error @ kube::Error::Api(_))) if *owner.borrow() == Owner::Unknown => {
+            Err(error @ kube::Error::Api(_)) if *owner.borrow() == Owner::Unknown => {
                 (Some(Owner::ThisHost), Some(reason(&error)))
             }
-            Ok(Err(error)) => (None, Some(reason(&error))),
-            Err(_elapsed) => (None, Some("the server did not respond in time".to_string())),
+            Err(error) => (None, Some(reason(&error))),
         };
 
         let result = if failure.is_none() { "ok" } else { "failed" };
@@ -144,7 +141,7 @@ impl Heartbeat<'_> {
             }
         }
 
-        let Some(lease) = self.leases.get_opt(self.node).await? else {
+        let Some(lease) = in_time(self.leases.get_opt(self.node)).await? else {
             self.create().await?;
             return Ok(Owner::ThisHost);
         };
@@ -163,11 +160,7 @@ impl Heartbeat<'_> {
     async fn hand_over(&mut self) -> Result<Owner, kube::Error> {
         self.version = None;
         let patch = Patch::Merge(json!({"spec": {"leaseDurationSeconds": KUBELET_LEASE_SECONDS}}));
-        match self
-            .leases
-            .patch(self.node, &PatchParams::default(), &patch)
-            .await
-        {
+        match in_time(self.leases.patch(self.node, &PatchParams::default(), &patch)).await {
             Ok(_) => Ok(Owner::ThisHost),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(Owner::ThisHost),
             Err(error) => Err(error),
@@ -188,7 +181,7 @@ impl Heartbeat<'_> {
         }));
 
         let params = PatchParams::default();
-        let lease = self.leases.patch(self.node, &params, &patch).await?;
+        let lease = in_time(self.leases.patch(self.node, &params, &patch)).await?;
         self.version = lease.metadata.resource_version;
         Ok(())
     }
@@ -210,8 +203,52 @@ impl Heartbeat<'_> {
             }),
         };
 
-        let lease = self.leases.create(&PostParams::default(), &lease).await?;
+        let lease = in_time(self.leases.create(&PostParams::default(), &lease)).await?;
         self.version = lease.metadata.resource_version;
         Ok(())
+    }
+}
+
+async fn in_time<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, kube::Error> {
+    timeout(REQUEST_TIMEOUT, request)
+        .await
+        .map_err(|_| kube::Error::Service("the server did not respond in time".into()))?
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::client::Body;
+
+    use super::*;
+
+    /// Whether the Lease is ever read and renewed, if each request takes this long.
+    async fn is_renewed(latency: Duration) -> bool {
+        let service = tower::service_fn(move |_: http::Request<Body>| async move {
+            tokio::time::sleep(latency).await;
+            let lease = json!({"metadata": {"resourceVersion": "1"}});
+            http::Response::builder().body(Body::from(lease.to_string().into_bytes()))
+        });
+        let client = kube::Client::new(service, "default");
+
+        let host = "a m1 192.0.2.11".parse().unwrap();
+        let owner = watch::Sender::new(Owner::Unknown);
+        let (_sender, kubelet) = watch::channel(false);
+        let heartbeats = run(
+            client,
+            "n1",
+            host,
+            &owner,
+            &kubelet,
+            LeaseRenewals::default(),
+            Overlap::None,
+        );
+        _ = timeout(Duration::from_secs(600), heartbeats).await;
+        *owner.borrow() == Owner::ThisHost
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_request_of_a_renewal_has_its_own_timeout() {
+        assert!(is_renewed(Duration::from_secs(3)).await);
+        assert!(!is_renewed(Duration::from_secs(5)).await);
     }
 }
