@@ -40,7 +40,12 @@ pub(super) fn default(new: &mut Value, old: Option<&Value>) {
         default_ephemeral_volume(volume);
     }
 
-    // Adding requests to a stored pod would look like a resize to the kubelet.
+    // Adding limits or requests to a stored pod would look like a resize to the kubelet.
+    if old.is_none_or(|old| resources::missing_pod_limits(&old["spec"]).is_empty()) {
+        for (name, amount) in resources::missing_pod_limits(&new["spec"]) {
+            ensure_object(&mut new["spec"]["resources"], "limits").insert(name, amount.to_string().into());
+        }
+    }
     if old.is_none_or(|old| resources::missing_pod_requests(&old["spec"]).is_empty()) {
         for (name, amount) in resources::missing_pod_requests(&new["spec"]) {
             ensure_object(&mut new["spec"]["resources"], "requests").insert(name, amount.to_string().into());
@@ -278,6 +283,24 @@ mod tests {
         assert_eq!(
             new["spec"]["resources"]["requests"],
             json!({"cpu": "1500m", "memory": "1Gi"})
+        );
+
+        let mut updated = submitted.clone();
+        default(&mut updated, Some(&submitted));
+        assert_eq!(updated["spec"]["resources"], submitted["spec"]["resources"]);
+    }
+
+    #[test]
+    fn pod_level_huge_pages_default_to_those_of_the_containers() {
+        let container = json!({"resources": {"limits": {"cpu": "1", "hugepages-2Mi": "2Mi"}}});
+        let spec = json!({"resources": {"requests": {"cpu": "3"}}, "containers": [container, container]});
+        let submitted = json!({"spec": spec});
+        let mut new = submitted.clone();
+        default(&mut new, None);
+
+        assert_eq!(
+            new["spec"]["resources"],
+            json!({"limits": {"hugepages-2Mi": "4Mi"}, "requests": {"cpu": "3", "hugepages-2Mi": "4Mi"}})
         );
 
         let mut updated = submitted.clone();

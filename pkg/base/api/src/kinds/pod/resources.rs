@@ -36,6 +36,21 @@ pub(super) fn default_requests(container: &mut Map<String, Value>) {
     }
 }
 
+/// The limits of huge pages to add to a pod with pod-level resources. Each defaults to the sum of the
+/// containers' limits (`defaultHugePagePodLimits`).
+pub(super) fn missing_pod_limits(spec: &Value) -> Usage {
+    if !has_pod_level_resources(spec) {
+        return Usage::new();
+    }
+
+    let resources = &spec["resources"];
+    let mut limits = declared(spec, "limits");
+    limits.retain(|name, _| {
+        name.starts_with("hugepages-") && !resources["limits"].has(name) && !resources["requests"].has(name)
+    });
+    limits
+}
+
 /// The pod-level requests to add to a pod with pod-level limits. Each defaults to the sum of the containers'
 /// requests, or else to the limit (`defaultPodRequests`).
 pub(super) fn missing_pod_requests(spec: &Value) -> Usage {
