@@ -46,12 +46,15 @@ class Part(Protocol):
         """Gives the steps to both sides, and counts what it compares."""
 
 
+WIDTH_MAX = 16
+
+
 @runtime_checkable
 class Concurrent(Protocol):
     """A part whose cases mostly wait, and can be played from several threads."""
 
     width: int
-    """The number of cases at a time."""
+    """The number of cases at a time, up to WIDTH_MAX. It may change during a run."""
 
 
 @runtime_checkable

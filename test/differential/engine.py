@@ -8,7 +8,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import count, islice, takewhile
 
-from .case import Case, Concurrent, Part
+from .case import WIDTH_MAX, Case, Concurrent, Part
 from .difference import Difference
 from .intended import Table
 from .shrink import shrink
@@ -90,8 +90,12 @@ def played(part: Part, seed: int, numbers: Iterable[int], table: Table) -> Itera
 
     waiting = iter(numbers)
     running: set[Future[Played]] = set()
-    with ThreadPoolExecutor(part.width) as pool:
-        while running := running | {pool.submit(play, number) for number in islice(waiting, part.width - len(running))}:
+    with ThreadPoolExecutor(WIDTH_MAX) as pool:
+        while True:
+            free = max(part.width - len(running), 0)
+            running |= {pool.submit(play, number) for number in islice(waiting, free)}
+            if not running:
+                return
             done, running = wait(running, return_when=FIRST_COMPLETED)
             yield from (future.result() for future in done)
 

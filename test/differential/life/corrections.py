@@ -5,9 +5,19 @@ A row in intended.toml would also have to excuse all consequences of that state.
 
 import time
 
+from ..difference import Difference
 from . import view
 from .cache import Objects, path
 from .cluster import Cluster
+
+# For each kind that can be stale, the kind whose change triggers its controller.
+SOURCES = {
+    # The change of a Node counts only if a pod must start or stop (`syncNodeUpdate`).
+    "DaemonSet": "DaemonSet",
+    # The failure of a pod counts only if it was ready (`podEndpointsChanged`).
+    "Endpoints": "Service",
+    "EndpointSlice": "Service",
+}
 
 
 def mark_pods_not_ready(cluster: Cluster, objects: Objects) -> None:
@@ -26,7 +36,8 @@ def mark_pods_not_ready(cluster: Cluster, objects: Objects) -> None:
             cluster.send(0, "PATCH", f"{path('Pod', cluster.name)}/{pod['metadata']['name']}/status", patch)
 
 
-def resync_daemon_set(cluster: Cluster) -> None:
-    """After a change of a Node, Kubernetes recounts only if a pod must start or stop (`syncNodeUpdate`)."""
-    patch = {"metadata": {"labels": {"resync": str(time.monotonic_ns())}}}
-    cluster.send(0, "PATCH", f"{path('DaemonSet', cluster.name)}/daemonset", patch)
+def resync(cluster: Cluster, differences: list[Difference]) -> None:
+    """Makes Kubernetes recompute the objects that differ, if it may have ignored a change."""
+    patch = {"metadata": {"annotations": {"example.com/resync": str(time.monotonic_ns())}}}
+    for kind in {SOURCES[difference.subject] for difference in differences if difference.subject in SOURCES}:
+        cluster.send(0, "PATCH", f"{path(kind, cluster.name)}/{kind.lower()}", patch)

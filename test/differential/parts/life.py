@@ -11,7 +11,7 @@ from random import Random
 
 from .. import nodes
 from ..both import Both
-from ..case import Case, Comparisons
+from ..case import WIDTH_MAX, Case, Comparisons
 from ..difference import Difference
 from ..life import corrections, steps, stories, view
 from ..life.cache import Cache, Objects
@@ -23,6 +23,8 @@ from ..programs import Failure
 
 # Seconds for which both sides must agree.
 QUIET = 0.3
+# Seconds for which a difference lasts before Kubernetes is made to recompute the object.
+RESYNC = 1.5
 # Seconds for which a difference must last without a change. The pod garbage collectors run every 20 s.
 PATIENCE = 35.0
 # Seconds for all reactions to one change. The slowest, to a deleted Node, takes up to 80 s.
@@ -34,7 +36,6 @@ ATTEMPTS = 5
 
 class Life:
     name = "nodes"
-    width = 10
 
     def __init__(self, both: Both) -> None:
         self.both = both
@@ -42,6 +43,11 @@ class Life:
         self.program = both.kubernetes.start_node_controllers(GRACE_PERIOD)
         self.caches = [Cache(side) for side in both.sides]
         self.namespaces = count()
+
+    @property
+    def width(self) -> int:
+        """Fewer on a busy machine, where the cases would delay each other's heartbeats."""
+        return max(len(stories.BASIC), int(WIDTH_MAX / slowness()))
 
     def case(self, seed: str) -> Case:
         number = int(seed.split()[-1])
@@ -105,12 +111,12 @@ class Life:
             elif self.both.table.explains(self.name, found):
                 if now > max(not_before, changed + QUIET * slowness()) and cluster.has_own_writes(sides):
                     return sides, found
-            elif now > max(changed + PATIENCE, self.both.kubernetes.retries.deadline(cluster.name) + QUIET * 10):
+            elif now > max(changed, self.both.kubernetes.retries.deadline(cluster.name)) + PATIENCE:
                 return sides, found
 
-            if now - resynced > 1 and any(difference.subject == "DaemonSet" for difference in found):
+            if not due and now - max(resynced, changed) > RESYNC:
                 resynced = now
-                corrections.resync_daemon_set(cluster)
+                corrections.resync(cluster, found)
             time.sleep(0.1)
 
     def close(self) -> None:
