@@ -52,12 +52,13 @@ class Scheduler:
 
     def play(self, case: Case, counts: Counter[str]) -> Comparisons:
         pods = []
+        compared: dict[str, str] = {}
         try:
             for step in (*case, COMPARE):
                 if step.action == cases.SCHEDULE:
                     pods.append(step)
                 elif step == COMPARE:
-                    yield self.compare(pods, counts)
+                    yield self.compare(pods, compared, counts)
                 else:
                     answer = perform(self.store, step)
                     counts["changes" if answer.accepted else "changes that Kubernetes refused"] += 1
@@ -71,17 +72,21 @@ class Scheduler:
             self.store.clear()
             self.svcnet_store.clear()
 
-    def compare(self, pods: list[Step], counts: Counter[str]) -> list[Difference]:
+    def compare(self, pods: list[Step], compared: dict[str, str], counts: Counter[str]) -> list[Difference]:
+        """`compared` has the earlier messages. A pod is probed again if either scheduler has changed its answer."""
         messages = self.reference.messages(pods)
         if missed := self.missed_change(messages):
             return missed
 
-        has_retried = self.probes.is_any_placed()
+        placed = self.probes.placed()
         self.probes.clear()
-        if has_retried:
+        if placed:
             counts["placements after a change"] += 1
             messages = self.reference.messages(pods)
 
+        same = {target for target, message in compared.items() if messages[target] == message} - placed
+        pods = [pod for pod in pods if pod.target not in same]
+        compared.update(messages)
         for pod in pods:
             message = messages.get(pod.target)
             counts["pods that Kubernetes refused" if message is None else "sets of nodes"] += 1
@@ -95,6 +100,7 @@ class Scheduler:
         counts["second attempts"] += 1
         self.probes.clear()
         time.sleep(slowness())
+        self.probes.reservations()
         return self.probe(pods, self.reference.messages(pods))
 
     def probe(self, pods: list[Step], messages: dict[str, str]) -> list[Difference]:
@@ -131,7 +137,7 @@ class Scheduler:
             return []
 
         for _ in polls(REACTION * slowness()):
-            if self.probes.is_any_placed():
+            if self.probes.placed():
                 return []
 
         target = unblocked[0].pod.target

@@ -32,7 +32,7 @@ def case(seed: str) -> Case:
     for index in range(PENDING_PODS):
         steps.append(Step(SCHEDULE, f"{draw.namespace()}/pending-{index}", pods.pending_pod(draw)))
     # With a single change, no other event can stand in for a missing trigger.
-    return (*steps, COMPARE, change(draw, draw.choice(existing).target))
+    return (*steps, COMPARE, change(draw, existing))
 
 
 def label_namespace(draw: Draw, name: str) -> Step:
@@ -50,7 +50,7 @@ def node_spec(draw: Draw) -> Json:
     taints = [
         {"key": key, "value": draw.choice(values), "effect": draw.choice(EFFECTS)}
         for key, values in TAINTS.items()
-        if draw.chance(0.18)
+        if draw.chance(0.12)
     ]
     return {"taints": taints, "unschedulable": draw.chance(0.08)}
 
@@ -75,11 +75,15 @@ def existing_pod(draw: Draw, name: str) -> Step:
     return Step("create pods", f"{draw.namespace()}/{name}", pods.existing_pod(draw))
 
 
-def change(draw: Draw, pod: str) -> Step:
+def change(draw: Draw, existing: list[Step]) -> Step:
     if draw.chance(0.3):
         return existing_pod(draw, "late")
 
-    name = draw.choice(NODES)
+    pod, name = draw.choice(existing).target, draw.choice(NODES)
+    specs = (step.body["spec"] for step in existing)
+    if draw.chance(0.1) and not any(spec.get("nodeName") == name and "volumes" in spec for spec in specs):
+        return Step("remove nodes", name)
+
     return draw.one(
         Step("terminate pods", pod),
         Step("remove pods", pod),
@@ -87,7 +91,6 @@ def change(draw: Draw, pod: str) -> Step:
         Step("patch nodes", name, {"metadata": {"labels": draw.labels(NODE_LABELS)}}),
         Step("patch nodes", name, {"spec": node_spec(draw)}),
         Step("report nodes", name, {"allocatable": allocatable(draw)}),
-        Step("remove nodes", name),
         Step("remove csinodes", name),
         Step("remove volumeattachments", "attached-0"),
         Step("terminate persistentvolumes", "static-4"),

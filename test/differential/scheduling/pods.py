@@ -1,9 +1,21 @@
 """Random pods. Each function of `FEATURES` sets the fields that one plugin of kube-scheduler reads."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from ..case import Json
-from .draw import EFFECTS, HOST, NAMESPACE_LABELS, NAMESPACES, NODE_LABELS, NODES, POD_LABELS, TAINTS, ZONE, Draw
+from .draw import (
+    EFFECTS,
+    HOST,
+    NAMESPACE_LABELS,
+    NAMESPACES,
+    NODE_LABELS,
+    NODES,
+    OPERATORS,
+    POD_LABELS,
+    TAINTS,
+    ZONE,
+    Draw,
+)
 from .storage import SHARED_CLAIMS, own_claims
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
@@ -113,9 +125,10 @@ def pod_selector(draw: Draw, key_fields: tuple[str, ...], *, may_be_empty: bool)
     return keys | {"labelSelector": {} if may_be_empty and draw.chance(0.15) else draw.selector(vocabulary)}
 
 
-def pod_term(draw: Draw) -> Json:
+def pod_term(draw: Draw, namespace_operators: Sequence[str] = ("In", "Exists")) -> Json:
+    """In the term of a pending pod, kube-scheduler lets `NotIn` and `DoesNotExist` select every namespace."""
     term = pod_selector(draw, ("matchLabelKeys", "mismatchLabelKeys"), may_be_empty=True)
-    selector = {} if draw.chance(0.25) else draw.selector(NAMESPACE_LABELS)
+    selector = {} if draw.chance(0.25) else draw.selector(NAMESPACE_LABELS, namespace_operators)
     term |= draw.some(0.25, namespaces=draw.few(NAMESPACES), namespaceSelector=selector)
     return term | {"topologyKey": draw.choice(TOPOLOGY_KEYS)}
 
@@ -182,9 +195,15 @@ def new_pod(draw: Draw, features: list[Feature]) -> Json:
 
 def existing_pod(draw: Draw) -> Json:
     """A pod that has a node, or is nominated for one."""
-    pod = new_pod(draw, [feature for feature in FEATURES if draw.chance(0.4)])
-    spec = pod["spec"]
     node = "gone" if draw.chance(0.05) else draw.choice(NODES)
+    # kube-scheduler forgets the exclusive claims of a pod whose node is gone.
+    omitted = (pod_affinity, claims) if node == "gone" else (pod_affinity,)
+    pod = new_pod(draw, [feature for feature in FEATURES if feature not in omitted and draw.chance(0.45)])
+    spec = pod["spec"]
+    # This is rare, because one term can keep most pending pods out of a whole zone.
+    if draw.chance(0.1):
+        spec["affinity"] = {"podAntiAffinity": {REQUIRED: [pod_term(draw, OPERATORS) for _ in draw.times()]}}
+
     if spec.get("priorityClassName") != "scheduler-high" and draw.chance(0.2):
         return pod | {"status": {"nominatedNodeName": node}}
 

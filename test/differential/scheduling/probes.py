@@ -76,8 +76,9 @@ class Probes:
                 return outcome
         raise Failure(f"{PROGRAM} has not decided on {probe.pod}:\n{self.programs.tail(PROGRAM)}")
 
-    def is_any_placed(self) -> bool:
-        return any(outcome and outcome.is_placed for outcome in map(self.outcome, self.active))
+    def placed(self) -> set[str]:
+        """The targets of the pods with a placed probe."""
+        return {probe.pod.target for probe in self.active if (outcome := self.outcome(probe)) and outcome.is_placed}
 
     def outcome(self, probe: Probe) -> Outcome | None:
         pod = self.store.get("pods", probe.target)
