@@ -257,8 +257,14 @@ impl TokenSecrets<'_> {
     }
 
     async fn unlist(&self, key: &ObjectKey, account: &str) -> Result<(), ApiError> {
+        let registry = &self.server.registry;
+        let is_recreated = registry.get(self.secrets, &key.namespace, &key.name).is_some();
+        if is_recreated {
+            return Ok(());
+        }
+
         let request = WriteRequest::internal(Verb::Update, self.accounts, &key.namespace, account);
-        let unlisted = self.server.registry.modify(request, |current| {
+        let unlisted = registry.modify(request, |current| {
             let mut new = current.clone();
             if let Some(secrets) = new.get_mut("secrets").and_then(Value::as_array_mut) {
                 secrets.retain(|secret| secret.text("name") != key.name);

@@ -174,6 +174,9 @@ impl Registry {
 
         if request.kind.is_pod() && request.subresource == Subresource::None {
             default_tolerations::set(new);
+            if let Some(old) = old {
+                pod_scheduling::keep_merged_selectors(old, new);
+            }
         }
         if old.is_none() {
             default_class::set(self, request.kind, new);

@@ -54,6 +54,49 @@ pub(super) fn merge_label_keys(pod: &mut Value) -> bool {
     is_changed
 }
 
+/// Lets an update repeat the manifest that a pod was created from, as the manifests folder does. Kubernetes
+/// refuses that as a change of the selectors.
+pub(super) fn keep_merged_selectors(old: &Value, new: &mut Value) {
+    for field in ["affinity", "topologySpreadConstraints"] {
+        let stored = &old["spec"][field];
+        if new["spec"][field] != *stored && is_merged_form(stored, &new["spec"][field]) {
+            new["spec"][field] = stored.clone();
+        }
+    }
+}
+
+/// Whether `stored` differs from `given` only by the expressions of label keys.
+fn is_merged_form(stored: &Value, given: &Value) -> bool {
+    match (stored, given) {
+        (Value::Array(stored), Value::Array(given)) => {
+            stored.len() == given.len() && stored.iter().zip(given).all(|(a, b)| is_merged_form(a, b))
+        }
+        (Value::Object(fields), Value::Object(others)) => {
+            fields.len() == others.len()
+                && fields.iter().all(|(name, value)| match name.as_str() {
+                    "labelSelector" => is_merged_selector(stored, &given[name]),
+                    _ => is_merged_form(value, &given[name]),
+                })
+        }
+        _ => stored == given,
+    }
+}
+
+fn is_merged_selector(term: &Value, given: &Value) -> bool {
+    let stored = &term["labelSelector"];
+    let keys: HashSet<&Value> = LABEL_KEYS
+        .iter()
+        .flat_map(|(field, _)| term.list(field))
+        .collect();
+    let added = stored
+        .list("matchExpressions")
+        .strip_prefix(given.list("matchExpressions"));
+
+    given.is_object()
+        && stored["matchLabels"] == given["matchLabels"]
+        && added.is_some_and(|added| added.iter().all(|expression| keys.contains(&expression["key"])))
+}
+
 fn items<'a>(owner: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {
     owner
         .get_mut(list)
@@ -131,5 +174,27 @@ mod tests {
             {"key": "tenant", "operator": "NotIn", "values": ["a"]},
         ]);
         assert_eq!(merged, pod(&term));
+    }
+
+    #[test]
+    fn only_the_original_selectors_are_replaced_by_the_merged_ones() {
+        let with_selector =
+            |selector: Value| pod(&json!({"labelSelector": selector, "matchLabelKeys": ["hash"]}));
+        let own = json!([{"key": "app", "operator": "Exists"}]);
+        let mut original = with_selector(json!({"matchExpressions": own}));
+        let mut stored = original.clone();
+        merge_label_keys(&mut stored);
+
+        keep_merged_selectors(&stored, &mut original);
+        assert_eq!(original, stored);
+
+        for selector in [
+            json!({}),
+            json!({"matchExpressions": own, "matchLabels": {"a": "b"}}),
+        ] {
+            let mut changed = with_selector(selector.clone());
+            keep_merged_selectors(&stored, &mut changed);
+            assert_eq!(changed, with_selector(selector));
+        }
     }
 }

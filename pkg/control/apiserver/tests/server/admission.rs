@@ -316,7 +316,9 @@ async fn a_new_pod_reports_its_gates_and_has_its_label_keys_merged() {
     let created = server.post(pods, &gated).await.assert_code(201);
     assert_eq!(created["status"]["conditions"][0]["reason"], "SchedulingGated");
 
-    let patch = json!({"metadata": {"labels": {"hash": "2"}}, "spec": {"nodeSelector": {"zone": "a"}}});
+    let spec =
+        json!({"nodeSelector": {"zone": "a"}, "topologySpreadConstraints": [spread, {"$patch": "replace"}]});
+    let patch = json!({"metadata": {"labels": {"hash": "2"}}, "spec": spec});
     let patched = send(&server, Method::PATCH, &format!("{pods}/p"), patch)
         .await
         .body;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::NodeSystemInfo;
+use k8s_openapi::api::core::v1::{Node, NodeSystemInfo};
+use kube::Api;
 use serde_json::{Value, json};
 use svcnet_poll::future::until;
 
@@ -34,6 +35,13 @@ pub(crate) async fn start() -> Cluster {
             "spec": {"leaseDurationSeconds": 86400},
         });
         cluster.create(lease).await;
+
+        let nodes: Api<Node> = Api::all(cluster.client.clone());
+        until("the new Node loses its taint", async || {
+            let taints = nodes.get(name).await.unwrap().spec?.taints;
+            taints.unwrap_or_default().is_empty().then_some(())
+        })
+        .await;
     }
     cluster
 }

@@ -60,6 +60,10 @@ impl Propagation {
 
         finalizers.retain(|finalizer| finalizer != FOREGROUND);
         finalizers.extend(desired.map(Value::from));
-        object["metadata"]["finalizers"] = finalizers.into();
+        if finalizers.is_empty() {
+            object::metadata(object).remove("finalizers");
+        } else {
+            object["metadata"]["finalizers"] = finalizers.into();
+        }
     }
 }
