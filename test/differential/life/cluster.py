@@ -32,6 +32,8 @@ class Cluster:
         self.kubelets = {node: Kubelet(f"{name}-{node}", name) for node in (*FAILING, STEADY)}
         self.bound: Counter[str] = Counter()
         """The number of pods that each workload has had."""
+        self.doomed: set[str] = set()
+        """The results of `view.doomed_pods` for all states of Kubernetes so far."""
         self.differences: list[Difference] = []
         """Between the answers to requests."""
         self.written: list[dict[tuple[str, str], int]] = [{}, {}]

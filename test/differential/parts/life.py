@@ -97,7 +97,8 @@ class Life:
             sides, now = cluster.objects(), time.monotonic()
             if sides != last_sides:
                 last_sides, last_views, views = sides, views, [view.view(side) for side in sides]
-                found = view.compare(*views)
+                cluster.doomed |= view.doomed_pods(sides[0])
+                found = view.compare(*views, cluster.doomed)
                 due = next(pending(sides[0], cluster.kubelets.values()), None)
                 if views != last_views:
                     changed = now
