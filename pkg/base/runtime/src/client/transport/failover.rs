@@ -228,7 +228,8 @@ impl Failover {
 
         let mut current_check = pin!(check(&current));
         let mut current_readiness = None;
-        if !leaves_ready_server {
+        // During a hold-down, the server has just failed a check. Another delay would let the Lease expire.
+        if !leaves_ready_server && !is_held_down {
             current_readiness = timeout(HEDGE_DELAY, &mut current_check).await.ok();
         }
 
