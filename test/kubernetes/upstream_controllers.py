@@ -95,15 +95,14 @@ def wait_until_bound(pod: str) -> None:
 
 
 def scheduler_of(pod: str) -> str:
-    """The component that has reported the binding of a pod."""
+    """The instance that has reported the binding of a pod."""
 
     def events() -> list[Object]:
         found: list[Object] = get("events", f"--field-selector=involvedObject.name={pod},reason=Scheduled")["items"]
         return found
 
     until(f"{pod} has the Event Scheduled", events, TIMEOUT_SECONDS)
-    event = events()[0]
-    return str(event.get("reportingComponent") or event["source"]["component"])
+    return str(events()[0].get("reportingInstance", ""))
 
 
 def start_preemption(cluster: Cluster, scheduler: str) -> None:
@@ -111,7 +110,11 @@ def start_preemption(cluster: Cluster, scheduler: str) -> None:
     wait_until_bound("victim")
     until("victim runs", cluster.node.sync_pods, TIMEOUT_SECONDS)
     high = {"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": "high"}, "value": 1000}
-    cluster.create_without_warning(high)
+    if scheduler == DEFAULT_SCHEDULER:
+        cluster.create_without_warning(high)
+    else:
+        # svcnet warns that its own scheduler does not preempt.
+        create(high)
     cluster.create_without_warning(large_pod("preemptor", priorityClassName="high", schedulerName=scheduler))
 
     until("victim is terminating", lambda: "deletionTimestamp" in get("pod", "victim")["metadata"], TIMEOUT_SECONDS)
@@ -171,8 +174,9 @@ def replacing(cluster: Cluster) -> None:
     # svcnet's own scheduler would bind this pod before kube-scheduler has started.
     create(large_pod("victim"))
     cluster.start_program("kube-scheduler")
-    if (scheduler := scheduler_of("victim")) != DEFAULT_SCHEDULER:
-        raise AssertionError(f"{scheduler} has bound the first pod")
+    # Both schedulers report as `default-scheduler`, but only kube-scheduler names its instance after that.
+    if not (instance := scheduler_of("victim")).startswith(f"{DEFAULT_SCHEDULER}-"):
+        raise AssertionError(f"the first pod was bound by the instance {instance!r}, not by kube-scheduler")
 
     start_preemption(cluster, DEFAULT_SCHEDULER)
     remove_pod("victim")
