@@ -17,6 +17,7 @@ const NO_METRICS: &str =
     "svcnet does not scale by metrics; this field needs the autoscaler of kube-controller-manager";
 const NO_PREFERENCES: &str =
     "svcnet's scheduler ignores this preference: make it a requirement, or run kube-scheduler";
+const UNKNOWN_POLICY: &str = "an unknown policy has no effect: use Honor or Ignore";
 const NOT_ATTACHED: &str =
     "svcnet attaches only CSI volumes, so by default no kubelet mounts this one: use a CSI driver";
 const PLAIN_DIRECTORIES: &str = "the provisioner svcnet.io/local-path ignores this field";
@@ -159,6 +160,16 @@ pub(super) static ROWS: &[Row] = &[
     ),
     Row::new(
         "Pod",
+        "spec.topologySpreadConstraints[].nodeAffinityPolicy",
+        Rule::NoEffectIf(scheduling::is_unknown_policy, UNKNOWN_POLICY),
+    ),
+    Row::new(
+        "Pod",
+        "spec.topologySpreadConstraints[].nodeTaintsPolicy",
+        Rule::NoEffectIf(scheduling::is_unknown_policy, UNKNOWN_POLICY),
+    ),
+    Row::new(
+        "Pod",
         "spec.volumes[].ephemeral.volumeClaimTemplate.spec.storageClassName",
         Rule::NoEffectIf(
             is_empty_in_workload,
@@ -171,10 +182,10 @@ pub(super) static ROWS: &[Row] = &[
     Row::new("Pod", "status.hostIPs[].ip", Rule::Address),
     Row::new(
         "PriorityClass",
-        "preemptionPolicy",
+        "value",
         Rule::NeedsKubeScheduler(
-            scheduling::expects_preemption,
-            "svcnet's scheduler does not preempt pods: that needs kube-scheduler",
+            scheduling::ignores_priority,
+            "svcnet's scheduler does not preempt or order pods by priority: run kube-scheduler for that",
         ),
     ),
     Row::new(

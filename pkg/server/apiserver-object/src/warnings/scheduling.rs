@@ -21,10 +21,14 @@ pub(super) fn ignores_spread(pod: Subject<'_>, constraint: &Value) -> bool {
         && !spreads_replicas_over_nodes(pod, constraint)
 }
 
-/// Whether the pods of a PriorityClass would preempt pods without a class, or be preempted by them.
-pub(super) fn expects_preemption(class: Subject<'_>, policy: &Value) -> bool {
-    let priority = class.object.number("value");
-    priority < 0 || (priority > 0 && policy != "Never")
+/// Pods without a class have the priority 0. kube-scheduler orders pods by priority even if they never preempt.
+pub(super) fn ignores_priority(_class: Subject<'_>, priority: &Value) -> bool {
+    priority.as_i64().is_some_and(|priority| priority != 0)
+}
+
+/// Whether a spread constraint has a node inclusion policy that Kubernetes refuses.
+pub(super) fn is_unknown_policy(_pod: Subject<'_>, policy: &Value) -> bool {
+    !matches!(policy.as_str(), None | Some("Honor" | "Ignore"))
 }
 
 /// Whether svcnet's scheduler chooses among nodes for the pod. Each pod of a DaemonSet fits only one.
@@ -157,10 +161,22 @@ mod tests {
     }
 
     #[test]
-    fn priority_classes_get_a_warning_if_they_cause_preemption() {
+    fn unknown_node_inclusion_policies_get_a_warning() {
+        for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
+            for (policy, count) in [("Honor", 0), ("Ignore", 0), ("Honour", 1)] {
+                let mut spec = spread(ZONE, "web", "DoNotSchedule");
+                spec["topologySpreadConstraints"][0][field] = json!(policy);
+                let warnings = warnings_of("apps/v1", "Deployment", &workload(&spec));
+                assert_eq!(warnings.len(), count, "{spec}");
+            }
+        }
+    }
+
+    #[test]
+    fn priority_classes_get_a_warning_unless_their_value_is_zero() {
         for (value, policy, count) in [
             (1, "PreemptLowerPriority", 1),
-            (1, "Never", 0),
+            (1, "Never", 1),
             (0, "PreemptLowerPriority", 0),
             (-1, "Never", 1),
         ] {
