@@ -21,6 +21,5 @@ OPTIONAL_ITEM = "the expression formats a literal with a `?` item"
 NESTED_OPTIONAL = "Kubernetes gives the expression a nested optional type"
 
 SUSPENDED = "Kubernetes has suspended the Job"
-DELETED_OTHERWISE = "a client or the pod's controller also deletes the pod"
 
 NO_NAME = "CoreDNS answers NXDOMAIN for the name's addresses"

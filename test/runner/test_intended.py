@@ -15,7 +15,6 @@ REFUSED = "is refused by svcnet only"
 DENIES = "the review denies it"
 ALLOWS = "the review allows it"
 OWNER = {"f:spec": {"f:replicas": {}, "f:paused": {}}}
-TAINTED = {"status": "True", "reason": "DeletionByTaintManager", "message": ""}
 V1 = "A Update group.example.com/v1"
 FORMAT = "'%s'.format([$ints])"
 OPT_MAP = "$optional_string.optMap(s, $int:s=string)"
@@ -175,9 +174,6 @@ def failed_nodes():
     yield differs("Node", "taints", "node.kubernetes.io/unreachable:NoExecute", "")
     yield differs("Pod", "condition Ready.reason", "PodFailed", "NodeNotReady")
     yield differs("Pod", "deletionGracePeriodSeconds", None, 30)
-    yield differs("Pod", "condition DisruptionTarget", ..., TAINTED)
-    yield differs("Pod", "condition DisruptionTarget", TAINTED | {"reason": "EvictionByEvictionAPI"}, ...)
-    yield differs("Pod", "condition DisruptionTarget.reason", "DeletionByTaintManager", "DeletionByPodGC")
 
 
 def addresses():
@@ -253,7 +249,6 @@ TOO_MANY = "spec.a: FieldValueTooMany: Too many: {}: must have at most 2 items"
 NULL_MAP = '422 Widget "one" is invalid: spec.a: Invalid value: "null": spec.a in body must be of type object: "null"'
 # These are intended with the fact, and wrong without it.
 CONDITIONAL = (
-    ("nodes", facts.DELETED_OTHERWISE, differs("Pod", "condition DisruptionTarget", TAINTED, ...)),
     ("workloads", facts.SUSPENDED, differs("Job", "status.startTime", "(a time)", ...)),
     ("api", facts.SENT, differs("NetworkPolicy", "spec.ingress", ..., [])),
     ("api", facts.SENT, differs("Deployment", "spec.paused", ..., False)),

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
 use svcnet_model::read::condition::ConditionStatus;
-use svcnet_model::read::node;
 use svcnet_model::read::taint::TaintEffect;
+use svcnet_model::read::{node, pod};
 use svcnet_model::selector::tolerates;
 use svcnet_model::types::Pod;
 use svcnet_model::wellknown::{ANNOTATION_MIRROR, LABEL_ZONE};
@@ -17,6 +17,8 @@ use super::limiter::{NodeHealth, ZoneKey};
 use crate::pods::{Reporter, is_started_elsewhere};
 use crate::versioned_index::Version;
 
+/// The reason of the condition `DisruptionTarget` of an evicted pod.
+pub(super) const REASON_EVICTED: &str = "DeletionByTaintManager";
 /// The deprecated labels take precedence, as in Kubernetes (`GetZoneKey`).
 const LABELS_REGION: [&str; 2] = [
     "failure-domain.beta.kubernetes.io/region",
@@ -162,7 +164,13 @@ pub(super) fn is_evictable(pod: &Pod) -> bool {
 
     let is_mirror =
         pod.annotations().contains_key(ANNOTATION_MIRROR) || is_started_elsewhere(pod) || is_owned_by_node;
-    meta.deletion_timestamp.is_none() && !is_mirror
+    !is_mirror && !is_evicted(pod)
+}
+
+/// A pod that terminates for another reason still needs the condition, which a Job's failure policy reads.
+fn is_evicted(pod: &Pod) -> bool {
+    let reason = pod::condition(pod, "DisruptionTarget").and_then(|target| target.reason.as_deref());
+    pod.metadata.deletion_timestamp.is_some() && reason == Some(REASON_EVICTED)
 }
 
 /// How long a pod may stay on a node with these taints; `None` means forever. As in Kubernetes, the first

@@ -314,7 +314,7 @@ impl Controller for TaintController {
 
                 let pods: Api<Pod> = Api::namespaced(client, &pod.namespace);
                 let message = "Taint manager: deleting due to NoExecute taint";
-                let condition = disruption_target("DeletionByTaintManager", message, generation);
+                let condition = disruption_target(desired::REASON_EVICTED, message, generation);
                 let patch = json!({"metadata": {"uid": uid}, "status": {"conditions": [condition]}});
                 ignore_not_found(patch_status(&pods, &pod.name, patch).await)?;
                 delete(&pods, &pod.name, &uid, DeleteParams::default()).await?;

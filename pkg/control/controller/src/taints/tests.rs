@@ -164,3 +164,23 @@ async fn pods_of_earlier_releases_get_the_default_tolerations_when_their_node_fa
     cluster.run(1).await;
     assert_eq!(cluster.defaulted, ["old", "listed-later"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_pod_is_evicted_unless_a_taint_caused_its_deletion() {
+    let mut cluster = Cluster::new(1);
+    for (name, reason) in [
+        ("drained", "EvictionByEvictionAPI"),
+        ("evicted", "DeletionByTaintManager"),
+    ] {
+        let pod = json!({
+            "metadata": {"name": name, "uid": name, "deletionTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"nodeName": "n1"},
+            "status": {"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": reason}]},
+        });
+        let pod = Arc::new(serde_json::from_value(pod).unwrap());
+        cluster.observe(Event::Pod(Change::Apply(pod)));
+    }
+
+    cluster.edit_node("n1", "spec", taint("NoExecute"));
+    assert_eq!(cluster.run(20).await, ["drained"]);
+}
