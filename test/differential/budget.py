@@ -6,6 +6,7 @@ hits any part, so a few such cases are tolerated. More of them fail the run.
 
 from dataclasses import dataclass
 
+from .case import COMPLETE, PARTIAL
 from .engine import Result
 
 
@@ -20,6 +21,8 @@ class Budget:
 LONG = Budget(per_part=1, per_run=3)
 # The gate shares the machine with a VM, and one stall can hit two consecutive cases.
 SHORT = Budget(per_part=2, per_run=3)
+# The share of cases that a part may cut short, besides one that is long by chance.
+PARTIAL_SHARE = 0.1
 
 
 def failures(results: list[Result], budget: Budget) -> list[str]:
@@ -30,6 +33,9 @@ def failures(results: list[Result], budget: Budget) -> list[str]:
             reasons.append(f"{result.part}: svcnet differs. Fix it, or add a row to intended.toml if that is intended.")
         if result.unrepeated > budget.per_part:
             reasons.append(f"{result.part}: {over_budget(result.unrepeated, budget.per_part)}")
+        partial, cases = result.counts[PARTIAL], result.counts[PARTIAL] + result.counts[COMPLETE]
+        if partial > 1 + PARTIAL_SHARE * cases:
+            reasons.append(f"{result.part}: {partial} of {cases} cases were cut short. Use a machine with less load.")
 
     total = sum(result.unrepeated for result in results)
     if total > budget.per_run:

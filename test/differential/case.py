@@ -46,6 +46,10 @@ class Part(Protocol):
         """Gives the steps to both sides, and counts what it compares."""
 
 
+# Keys of the counts of a part that cuts slow cases short.
+COMPLETE = "cases to their end"
+PARTIAL = "cases in part"
+
 WIDTH_MAX = 16
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest import mock
 
 from differential import budget, engine
-from differential.case import Step
+from differential.case import COMPLETE, PARTIAL, Step
 from differential.difference import Difference
 from differential.intended import Table
 from differential.programs import claim
@@ -57,6 +57,13 @@ class Budget(unittest.TestCase):
     def test_the_parts_share_a_budget(self):
         self.assertEqual(failures(*(Fake(racy=[1]) for _ in range(3))), [])
         self.assertRegex(failures(*(Fake(racy=[1]) for _ in range(4)))[0], "all parts: 4 cases")
+
+    def test_few_cases_may_be_cut_short(self):
+        result = engine.Result("fake")
+        result.counts.update({COMPLETE: 20, PARTIAL: 3})
+        self.assertEqual(budget.failures([result], budget.LONG), [])
+        result.counts[PARTIAL] += 1
+        self.assertRegex(budget.failures([result], budget.LONG)[0], "4 of 24 cases were cut short")
 
     def test_a_stall_does_not_hide_a_later_difference_of_its_sort(self):
         self.assertRegex(failures(Fake(racy=[1], wrong=[5]))[0], "fake: svcnet differs")

@@ -32,8 +32,7 @@ class Cluster:
         self.kubelets = {node: Kubelet(f"{name}-{node}", name) for node in (*FAILING, STEADY)}
         self.bound: Counter[str] = Counter()
         """The number of pods that each workload has had."""
-        self.doomed: set[str] = set()
-        """The results of `view.doomed_pods` for all states of Kubernetes so far."""
+        self.corrections: Counter[str] = Counter()
         self.differences: list[Difference] = []
         """Between the answers to requests."""
         self.written: list[dict[tuple[str, str], int]] = [{}, {}]

@@ -34,6 +34,7 @@ def mark_pods_not_ready(cluster: Cluster, objects: Objects) -> None:
             now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             patch = {"status": {"conditions": [{"type": "Ready", "status": "False", "lastTransitionTime": now}]}}
             cluster.send(0, "PATCH", f"{path('Pod', cluster.name)}/{pod['metadata']['name']}/status", patch)
+            cluster.corrections["pods marked as not ready in Kubernetes"] += 1
 
 
 def resync(cluster: Cluster, differences: list[Difference]) -> None:
@@ -41,3 +42,4 @@ def resync(cluster: Cluster, differences: list[Difference]) -> None:
     patch = {"metadata": {"annotations": {"example.com/resync": str(time.monotonic_ns())}}}
     for kind in {SOURCES[difference.subject] for difference in differences if difference.subject in SOURCES}:
         cluster.send(0, "PATCH", f"{path(kind, cluster.name)}/{kind.lower()}", patch)
+        cluster.corrections[f"resyncs of a {kind} in Kubernetes"] += 1

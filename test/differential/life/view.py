@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from .. import facts, rollouts
+from .. import rollouts
 from ..case import Json
 from ..difference import MISSING, Difference, fields
 from ..slices import text
@@ -106,25 +106,7 @@ def pod_view(pod: Json) -> Json:
     }
 
 
-def doomed_pods(objects: Objects) -> set[str]:
-    """The pods that something else may delete before a taint evicts them."""
-    images = {
-        name: item["spec"]["template"]["spec"]["containers"][0]["image"]
-        for (kind, name), item in objects.items()
-        if kind in ("Deployment", "StatefulSet")
-    }
-    doomed = set()
-    for name, pod in pods(objects).items():
-        image = pod["spec"]["containers"][0]["image"]
-        is_outdated = images.get(pod["metadata"]["labels"]["app"], image) != image
-        cause = conditions(pod).get("DisruptionTarget", {}).get("reason")
-        # A DaemonSet itself deletes a pod that does not tolerate its node's taints.
-        if is_outdated or pinned_node(pod) or (is_terminating(pod) and cause != "DeletionByTaintManager"):
-            doomed.add(name)
-    return doomed
-
-
-def compare(kubernetes: Objects, svcnet: Objects, doomed: set[str]) -> list[Difference]:
+def compare(kubernetes: Objects, svcnet: Objects) -> list[Difference]:
     """Nodes and pods come first, because their differences cause the others."""
     found = []
     for key in sorted(kubernetes.keys() | svcnet.keys(), key=lambda key: (key[0] not in ("Node", "Pod"), key)):
@@ -134,6 +116,5 @@ def compare(kubernetes: Objects, svcnet: Objects, doomed: set[str]) -> list[Diff
         elif key not in kubernetes:
             found.append(Difference(kind, "", "exists in svcnet only", MISSING, name))
         else:
-            known = [facts.DELETED_OTHERWISE] if name in doomed else []
-            found += [difference.given(*known) for difference in fields(kind, kubernetes[key], svcnet[key])]
+            found += fields(kind, kubernetes[key], svcnet[key])
     return found

@@ -11,7 +11,7 @@ from random import Random
 
 from .. import nodes
 from ..both import Both
-from ..case import WIDTH_MAX, Case, Comparisons
+from ..case import COMPLETE, PARTIAL, WIDTH_MAX, Case, Comparisons
 from ..difference import Difference
 from ..life import corrections, steps, stories, view
 from ..life.cache import Cache, Objects
@@ -64,6 +64,7 @@ class Life:
                 stalls.append(str(stall))
                 counts["cases again after a stall"] += 1
             finally:
+                counts.update(cluster.corrections)
                 cluster.clear()
         raise Failure(f"a case of `nodes` stalled {ATTEMPTS} times: {'; '.join(stalls)}")
 
@@ -72,7 +73,7 @@ class Life:
         deadline = time.monotonic() + CASE_MAX
         for step in (None, *case):
             if time.monotonic() > deadline:
-                counts["cases in part"] += 1
+                counts[PARTIAL] += 1
                 return
             if step:
                 steps.do(cluster, step)
@@ -86,6 +87,7 @@ class Life:
                 yield cluster.differences + found
                 cluster.differences = []
                 has_advanced = cluster.advance(sides)
+        counts[COMPLETE] += 1
 
     def settle(self, cluster: Cluster, not_before: float) -> tuple[list[Objects], list[Difference]]:
         """Waits until Kubernetes has reacted, and svcnet agrees or has had ample time."""
@@ -97,8 +99,7 @@ class Life:
             sides, now = cluster.objects(), time.monotonic()
             if sides != last_sides:
                 last_sides, last_views, views = sides, views, [view.view(side) for side in sides]
-                cluster.doomed |= view.doomed_pods(sides[0])
-                found = view.compare(*views, cluster.doomed)
+                found = view.compare(*views)
                 due = next(pending(sides[0], cluster.kubelets.values()), None)
                 if views != last_views:
                     changed = now
