@@ -41,6 +41,7 @@ pub(crate) enum SchedulingObstacle {
     Taint,
     Cordon,
     Affinity,
+    PodAffinity,
     HostPort,
 }
 
@@ -60,6 +61,7 @@ pub(crate) struct ProbeFailure<'a> {
 /// The API server's rejection of a pod, as a workload's controller reports it.
 pub(crate) enum PodRejection<'a> {
     Quota(&'a str),
+    MissingAccount { message: &'a str, name: &'a str },
     Other(&'a str),
 }
 
@@ -94,8 +96,10 @@ impl<'a> AffectedPeers<'a> {
 
 impl<'a> SchedulingFailure<'a> {
     pub(crate) fn parse(message: &'a str) -> Self {
-        const PHRASES: [(&str, SchedulingObstacle); 5] = [
+        const PHRASES: [(&str, SchedulingObstacle); 6] = [
             ("Insufficient", SchedulingObstacle::Resources),
+            // Before taints and cordons: the scheduler has not checked the affinity on such nodes.
+            ("pod affinity rules", SchedulingObstacle::PodAffinity),
             ("taint", SchedulingObstacle::Taint),
             ("unschedulable", SchedulingObstacle::Cordon),
             ("affinity/selector", SchedulingObstacle::Affinity),
@@ -183,7 +187,9 @@ impl<'a> PodRejection<'a> {
         let why = message
             .split_once("is forbidden: ")
             .map_or(message, |(_, why)| why);
-        if why.contains("quota") {
+        if let Some(("ServiceAccount", name)) = missing_object(why) {
+            Self::MissingAccount { message: why, name }
+        } else if why.contains("quota") {
             Self::Quota(why)
         } else {
             Self::Other(why)

@@ -153,6 +153,14 @@ fn rejected_pods(
             let command = format!("kubectl -n {namespace} describe quota");
             (message, "raise the quota, or delete other pods", command)
         }
+        PodRejection::MissingAccount { message, name } => {
+            let command = format!("kubectl -n {namespace} create serviceaccount {name}");
+            (
+                message,
+                "correct serviceAccountName, or create the account",
+                command,
+            )
+        }
         PodRejection::Other(message) => {
             let resource =
                 custom_owner(cluster, workload).map_or_else(|| workload.resource(), |owner| owner.resource());

@@ -110,6 +110,10 @@ impl<'a> PodCheck<'a> {
     /// Why no node runs the pod.
     fn diagnose_scheduling(&self) -> Diagnosis {
         let subject = self.subject;
+        if let Some(reason) = self.gate_problem() {
+            return reason.into();
+        }
+
         let full_message = pod::condition(self.pod, "PodScheduled")
             .and_then(|condition| condition.message.as_deref())
             .unwrap_or_default();
@@ -134,16 +138,37 @@ impl<'a> PodCheck<'a> {
 
         let why = failure.summary;
         if why.is_empty() {
+            let spec = self.pod.spec.as_ref();
+            let hint = match spec.and_then(|spec| non_empty(&spec.scheduler_name)) {
+                None | Some("default-scheduler") => {
+                    "check that a scheduler is running: svcnet server, or kube-scheduler".to_string()
+                }
+                Some(name) => format!("check that the scheduler {name} is running, or remove schedulerName"),
+            };
             return reason!(NotScheduled, {pod: self.key()}, "{subject} is not scheduled yet")
-                .hint("check that a scheduler is running: svcnet server, or kube-scheduler")
+                .hint(hint)
                 .into();
         }
 
         let reason = reason!(Unschedulable, {pod: self.key(), why}, "no node can run {subject}: {why}");
         match failure.obstacle {
-            Some(obstacle) => with_scheduling_remedy(reason, obstacle),
+            Some(obstacle) => with_scheduling_remedy(self.cluster, reason, obstacle),
             None => reason.into(),
         }
+    }
+
+    /// No scheduler considers a pod that has gates.
+    fn gate_problem(&self) -> Option<Reason> {
+        let gates = self.pod.spec.as_ref()?.scheduling_gates.as_ref()?;
+        let names: Vec<&str> = gates.iter().filter_map(|gate| gate["name"].as_str()).collect();
+        if names.is_empty() {
+            return None;
+        }
+
+        let subject = self.subject;
+        let why = format!("it has schedulingGates ({})", names.join(", "));
+        let reason = reason!(Unschedulable, {pod: self.key(), why}, "{subject} is not scheduled: {why}");
+        Some(reason.hint("check the controller that should remove them, or remove them yourself"))
     }
 
     /// Why a pod cannot have its volumes.
@@ -411,13 +436,23 @@ impl<'a> PodCheck<'a> {
     }
 }
 
-fn with_scheduling_remedy(reason: Reason, obstacle: SchedulingObstacle) -> Diagnosis {
+fn with_scheduling_remedy(cluster: &Cluster, reason: Reason, obstacle: SchedulingObstacle) -> Diagnosis {
     let hint = match obstacle {
         SchedulingObstacle::Resources => "lower the requests of its containers, or add a node",
         SchedulingObstacle::Taint => {
             return reason.hint_with_command("tolerate the taint, or remove it", "kubectl taint nodes");
         }
-        SchedulingObstacle::Cordon => "kubectl uncordon a node",
+        SchedulingObstacle::Cordon => match cluster.nodes.iter().find(|found| node::is_cordoned(found)) {
+            Some(cordoned) => {
+                let command = format!("kubectl uncordon {}", name_of(&cordoned.metadata));
+                return reason.hint_with_command("uncordon a node that suits the pod", command);
+            }
+            None => "kubectl uncordon a node",
+        },
+        SchedulingObstacle::PodAffinity => {
+            "a single pod must match all required podAffinity terms: run one on a schedulable node, or \
+             change the terms"
+        }
         SchedulingObstacle::Affinity => {
             "label a node as the pod's nodeSelector and affinity require, or change these"
         }

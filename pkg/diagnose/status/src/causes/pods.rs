@@ -176,6 +176,10 @@ impl<'f, 'c> PodCauses<'f, 'c> {
             return None;
         }
 
+        if message.contains("pod affinity rules") && self.has_affinity_partner(pod) == Some(false) {
+            return None;
+        }
+
         let labels = pod.spec.as_ref()?.node_selector.clone().unwrap_or_default();
         let selector = LabelSelector::from_labels(&labels);
         self.cluster
@@ -183,6 +187,22 @@ impl<'f, 'c> PodCauses<'f, 'c> {
             .iter()
             .filter(|node| selector.matches_labels(node.metadata.labels.as_ref()))
             .find_map(|node| self.taint_cause(pod, node))
+    }
+
+    /// Whether any pod has the labels for all required affinity terms. Otherwise, no node's recovery helps.
+    fn has_affinity_partner(&self, pod: &Pod) -> Option<bool> {
+        let affinity = pod.spec.as_ref()?.affinity.as_ref()?;
+        let selectors: Vec<LabelSelector> =
+            affinity["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+                .as_array()?
+                .iter()
+                .map(|term| LabelSelector::from_json(&term["labelSelector"]).ok())
+                .collect::<Option<_>>()?;
+
+        Some(self.cluster.pods.iter().any(|other| {
+            let labels = other.metadata.labels.as_ref();
+            selectors.iter().all(|selector| selector.matches_labels(labels))
+        }))
     }
 
     /// Returns a cause only if findings explain all taints that keep the pod off the node.

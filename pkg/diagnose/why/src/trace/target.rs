@@ -150,9 +150,9 @@ impl Tracer<'_> {
                 return self.trace_service(origin, target, service, &AddressedBy::Name, 0);
             }
 
-            // A pod's first search domain completes `HOSTNAME.SERVICE`.
+            // A pod's first search domain completes `HOSTNAME.SERVICE`. Like `SERVICE`, it is accepted from
+            // any source.
             if let Some((host, second)) = name.split_once('.')
-                && self.facts.client_pod.is_some()
                 && cluster.service(second, host).is_none()
                 && let Some(found) = cluster.service(effective_namespace, second)
                 && (endpoint_name::resolve(cluster, found, host, name).is_ok()

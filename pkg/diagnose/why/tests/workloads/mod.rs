@@ -223,6 +223,58 @@ fn pending(message: &str) -> World {
 }
 
 #[test]
+fn pod_affinity_takes_precedence_over_a_cordon() {
+    let world = pending("1 node(s) were unschedulable, 2 node(s) didn't match pod affinity rules.");
+    assert!(world.reason().contains("; a single pod must match all"));
+}
+
+#[test]
+fn the_cordoned_node_is_named() {
+    let mut world = pending("1 node(s) were unschedulable.");
+    let node = &mut world.cluster.nodes[0];
+    node.spec.get_or_insert_default().unschedulable = Some(true);
+    let command = format!("kubectl uncordon {}", node.metadata.name.as_ref().unwrap());
+    assert!(world.reason().ends_with(&command));
+}
+
+#[test]
+fn other_schedulers_and_gates_are_named() {
+    for (field, value, expected) in [
+        ("schedulerName", json!("nobody"), "the scheduler nobody"),
+        ("schedulerName", json!("default-scheduler"), "svcnet server"),
+        (
+            "schedulingGates",
+            json!([{"name": "a.io/b"}]),
+            "schedulingGates (a.io/b)",
+        ),
+    ] {
+        let mut spec = json!({"containers": [{"name": "app"}]});
+        spec[field] = value;
+        let reason = world()
+            .replica("web-1-a", &spec, &json!({"phase": "Pending"}))
+            .reason();
+        assert!(reason.contains(expected), "{reason}");
+    }
+}
+
+#[test]
+fn the_service_account_is_missing() {
+    let message = "error looking up service account default/nope: serviceaccount \"nope\" not found";
+    let status = json!({"conditions": [{"type": "ReplicaFailure", "status": "True", "message": message}]});
+    let reason = single_workload("Deployment", &json!({"replicas": 1}), &status).reason();
+    assert!(reason.ends_with("kubectl -n default create serviceaccount nope"));
+}
+
+#[test]
+fn the_short_name_of_a_member_is_recognized_from_a_node() {
+    let world = World::new()
+        .headless_service("db")
+        .pod("db-0", "n2", "10.244.1.2", "nginx");
+    let text = world.why("n2", "db-0.db:80");
+    assert!(text.contains("db-0.db has no DNS record"), "{text}");
+}
+
+#[test]
 fn no_node_can_run_the_pod() {
     let no_cpu = "0/3 nodes are available: 3 Insufficient cpu. \
                   preemption: 0/3 nodes are available: 3 No preemption victims found.";

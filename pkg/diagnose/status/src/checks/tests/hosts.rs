@@ -234,7 +234,19 @@ fn pressure_explains_only_pods_that_could_run_on_the_node() {
         format!("DiskPressure < {SERVICE_DOWN} < PodsDisrupted")
     );
 
+    let with_affinity = |labels: Value| {
+        let terms = json!([{"labelSelector": {"matchLabels": labels}}]);
+        let affinity = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+        let message = "1 node(s) had untolerated taint(s), 1 node(s) didn't match pod affinity rules";
+        world
+            .clone()
+            .with("/pods/0/spec/affinity", affinity)
+            .with("/pods/0/status/conditions/0/message", json!(message))
+    };
+    assert_eq!(with_affinity(json!({})).groups(), world.groups());
+
     for other in [
+        with_affinity(json!({"app": "absent"})),
         world.clone().with("/nodes/1/spec/taints/-", taint("gpu")),
         world.with("/pods/0/spec/nodeSelector", json!({"gpu": "yes"})),
     ] {
