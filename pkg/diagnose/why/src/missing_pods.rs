@@ -151,7 +151,7 @@ fn rejected_pods(
     let (message, advice, command) = match pod_rejection(cluster, workload)? {
         PodRejection::Quota(message) => {
             let command = format!("kubectl -n {namespace} describe quota");
-            (message, "raise the quota, or delete other pods", command)
+            (message, "raise the quota, or free what uses it", command)
         }
         PodRejection::MissingAccount { message, name } => {
             let command = format!("kubectl -n {namespace} create serviceaccount {name}");

@@ -381,7 +381,7 @@ fn a_workload_has_no_pods() {
     assert_eq!(
         single_workload("Deployment", &json!({"replicas": 1}), &rejected).reason(),
         "has no endpoints: the API server rejects the pods of its Deployment web: exceeded quota: small, \
-         requested: pods=1, used: pods=3, limited: pods=3; raise the quota, or delete other pods: kubectl \
+         requested: pods=1, used: pods=3, limited: pods=3; raise the quota, or free what uses it: kubectl \
          -n default describe quota"
     );
 
