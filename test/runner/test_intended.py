@@ -166,6 +166,10 @@ def controlled_objects():
     yield differs("Job", "status.completionTime", "(a time)", ...)
 
 
+def progress(*reasons):
+    return differs("Deployment", "status.condition Progressing", *(["True", reason] for reason in reasons))
+
+
 def failed_nodes():
     yield from controlled_objects()
     for kind, statuses in itertools.product(("Node", "Pod"), itertools.permutations(("True", "False", "Unknown"), 2)):
@@ -174,6 +178,8 @@ def failed_nodes():
     yield differs("Node", "taints", "node.kubernetes.io/unreachable:NoExecute", "")
     yield differs("Pod", "condition Ready.reason", "PodFailed", "NodeNotReady")
     yield differs("Pod", "deletionGracePeriodSeconds", None, 30)
+    yield progress("ReplicaSetUpdated", "NewReplicaSetAvailable")
+    yield progress("NewReplicaSetAvailable", "ProgressDeadlineExceeded")
 
 
 def addresses():
@@ -249,6 +255,7 @@ TOO_MANY = "spec.a: FieldValueTooMany: Too many: {}: must have at most 2 items"
 NULL_MAP = '422 Widget "one" is invalid: spec.a: Invalid value: "null": spec.a in body must be of type object: "null"'
 # These are intended with the fact, and wrong without it.
 CONDITIONAL = (
+    ("nodes", facts.STALE_PROGRESS, progress("NewReplicaSetAvailable", "ReplicaSetUpdated")),
     ("workloads", facts.SUSPENDED, differs("Job", "status.startTime", "(a time)", ...)),
     ("api", facts.SENT, differs("NetworkPolicy", "spec.ingress", ..., [])),
     ("api", facts.SENT, differs("Deployment", "spec.paused", ..., False)),

@@ -11,6 +11,7 @@ from .cache import Objects
 
 # Bound pods are numbered in this annotation. It also decides which one a ReplicaSet deletes, instead of their UIDs.
 NUMBER = "controller.kubernetes.io/pod-deletion-cost"
+REVISION = "deployment.kubernetes.io/revision"
 INDEXES = ("apps.kubernetes.io/pod-index", "batch.kubernetes.io/job-completion-index")
 
 
@@ -104,6 +105,20 @@ def pod_view(pod: Json) -> Json:
         "phase": pod["status"]["phase"],
         "podIP": pod["status"].get("podIP"),
     }
+
+
+def has_stale_progress(objects: Objects) -> bool:
+    """Whether the condition Progressing of a Recreate rollout is about a ReplicaSet that has a successor."""
+    deployment = objects.get(("Deployment", "deployment"))
+    if not deployment or deployment["spec"]["strategy"]["type"] != "Recreate":
+        return False
+    message = conditions(deployment).get("Progressing", {}).get("message", "")
+    revisions = {
+        int(item["metadata"]["annotations"][REVISION]): name
+        for (kind, name), item in objects.items()
+        if kind == "ReplicaSet" and REVISION in item["metadata"].get("annotations", {})
+    }
+    return any(f'"{name}"' in message for revision, name in revisions.items() if revision < max(revisions))
 
 
 def compare(kubernetes: Objects, svcnet: Objects) -> list[Difference]:

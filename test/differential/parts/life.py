@@ -9,7 +9,7 @@ from collections import Counter
 from itertools import count
 from random import Random
 
-from .. import nodes
+from .. import facts, nodes
 from ..both import Both
 from ..case import COMPLETE, PARTIAL, WIDTH_MAX, Case, Comparisons
 from ..difference import Difference
@@ -99,7 +99,8 @@ class Life:
             sides, now = cluster.objects(), time.monotonic()
             if sides != last_sides:
                 last_sides, last_views, views = sides, views, [view.view(side) for side in sides]
-                found = view.compare(*views)
+                known = [facts.STALE_PROGRESS] if view.has_stale_progress(sides[0]) else []
+                found = [difference.given(*known) for difference in view.compare(*views)]
                 due = next(pending(sides[0], cluster.kubelets.values()), None)
                 if views != last_views:
                     changed = now
