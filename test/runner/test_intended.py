@@ -178,6 +178,7 @@ def failed_nodes():
     yield differs("Node", "taints", "node.kubernetes.io/unreachable:NoExecute", "")
     yield differs("Pod", "condition Ready.reason", "PodFailed", "NodeNotReady")
     yield differs("Pod", "deletionGracePeriodSeconds", None, 30)
+    yield progress("NewReplicaSetCreated", "NewReplicaSetAvailable")
     yield progress("ReplicaSetUpdated", "NewReplicaSetAvailable")
     yield progress("NewReplicaSetAvailable", "ProgressDeadlineExceeded")
 

@@ -17,6 +17,8 @@ SOURCES = {
     # The failure of a pod counts only if it was ready (`podEndpointsChanged`).
     "Endpoints": "Service",
     "EndpointSlice": "Service",
+    # The disruption controller does not watch the scale of workloads.
+    "PodDisruptionBudget": "PodDisruptionBudget",
 }
 
 

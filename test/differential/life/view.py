@@ -108,10 +108,8 @@ def pod_view(pod: Json) -> Json:
 
 
 def has_stale_progress(objects: Objects) -> bool:
-    """Whether the condition Progressing of a Recreate rollout is about a ReplicaSet that has a successor."""
-    deployment = objects.get(("Deployment", "deployment"))
-    if not deployment or deployment["spec"]["strategy"]["type"] != "Recreate":
-        return False
+    """Whether the condition Progressing of the Deployment is about a ReplicaSet that has a successor."""
+    deployment = objects.get(("Deployment", "deployment"), {})
     message = conditions(deployment).get("Progressing", {}).get("message", "")
     revisions = {
         int(item["metadata"]["annotations"][REVISION]): name
