@@ -21,6 +21,6 @@ OPTIONAL_ITEM = "the expression formats a literal with a `?` item"
 NESTED_OPTIONAL = "Kubernetes gives the expression a nested optional type"
 
 SUSPENDED = "Kubernetes has suspended the Job"
-STALE_PROGRESS = "Kubernetes reports the progress of the previous ReplicaSet"
+ROLLING_OUT = "Kubernetes has not completed the rollout of a new template"
 
 NO_NAME = "CoreDNS answers NXDOMAIN for the name's addresses"

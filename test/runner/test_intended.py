@@ -178,8 +178,7 @@ def failed_nodes():
     yield differs("Node", "taints", "node.kubernetes.io/unreachable:NoExecute", "")
     yield differs("Pod", "condition Ready.reason", "PodFailed", "NodeNotReady")
     yield differs("Pod", "deletionGracePeriodSeconds", None, 30)
-    yield progress("NewReplicaSetCreated", "NewReplicaSetAvailable")
-    yield progress("ReplicaSetUpdated", "NewReplicaSetAvailable")
+    yield progress("ReplicaSetUpdated", "DeploymentPaused")
     yield progress("NewReplicaSetAvailable", "ProgressDeadlineExceeded")
 
 
@@ -256,7 +255,7 @@ TOO_MANY = "spec.a: FieldValueTooMany: Too many: {}: must have at most 2 items"
 NULL_MAP = '422 Widget "one" is invalid: spec.a: Invalid value: "null": spec.a in body must be of type object: "null"'
 # These are intended with the fact, and wrong without it.
 CONDITIONAL = (
-    ("nodes", facts.STALE_PROGRESS, progress("NewReplicaSetAvailable", "ReplicaSetUpdated")),
+    ("nodes", facts.ROLLING_OUT, progress("NewReplicaSetAvailable", "ReplicaSetUpdated")),
     ("workloads", facts.SUSPENDED, differs("Job", "status.startTime", "(a time)", ...)),
     ("api", facts.SENT, differs("NetworkPolicy", "spec.ingress", ..., [])),
     ("api", facts.SENT, differs("Deployment", "spec.paused", ..., False)),

@@ -32,6 +32,7 @@ class Cluster:
         self.kubelets = {node: Kubelet(f"{name}-{node}", name) for node in (*FAILING, STEADY)}
         self.bound: Counter[str] = Counter()
         """The number of pods that each workload has had."""
+        self.is_rolling_out = False
         self.corrections: Counter[str] = Counter()
         self.differences: list[Difference] = []
         """Between the answers to requests."""

@@ -127,6 +127,7 @@ def change_workload(cluster: Cluster, step: Step) -> None:
         case "scale":
             cluster.ask(subject, "PATCH", url, {"spec": {"replicas": step.body}})
         case "roll out":
+            cluster.is_rolling_out |= kind == "Deployment"
             template = {"spec": {"containers": [{"name": "c", "image": step.body}]}}
             cluster.ask(subject, "PATCH", url, {"spec": {"template": template}})
         case other:

@@ -11,7 +11,6 @@ from .cache import Objects
 
 # Bound pods are numbered in this annotation. It also decides which one a ReplicaSet deletes, instead of their UIDs.
 NUMBER = "controller.kubernetes.io/pod-deletion-cost"
-REVISION = "deployment.kubernetes.io/revision"
 INDEXES = ("apps.kubernetes.io/pod-index", "batch.kubernetes.io/job-completion-index")
 
 
@@ -107,16 +106,15 @@ def pod_view(pod: Json) -> Json:
     }
 
 
-def has_stale_progress(objects: Objects) -> bool:
-    """Whether the condition Progressing of the Deployment is about a ReplicaSet that has a successor."""
-    deployment = objects.get(("Deployment", "deployment"), {})
-    message = conditions(deployment).get("Progressing", {}).get("message", "")
-    revisions = {
-        int(item["metadata"]["annotations"][REVISION]): name
-        for (kind, name), item in objects.items()
-        if kind == "ReplicaSet" and REVISION in item["metadata"].get("annotations", {})
-    }
-    return any(f'"{name}"' in message for revision, name in revisions.items() if revision < max(revisions))
+def is_rolled_out(objects: Objects) -> bool:
+    """Whether the Deployment has observed its spec, and has only updated and available pods (`DeploymentComplete`)."""
+    deployment = objects.get(("Deployment", "deployment"))
+    if not deployment:
+        return True
+    status = deployment["status"]
+    counts = {status.get(name, 0) for name in ("replicas", "updatedReplicas", "availableReplicas")}
+    is_observed = status.get("observedGeneration") == deployment["metadata"]["generation"]
+    return is_observed and counts == {deployment["spec"]["replicas"]}
 
 
 def compare(kubernetes: Objects, svcnet: Objects) -> list[Difference]:

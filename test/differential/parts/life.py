@@ -86,6 +86,8 @@ class Life:
                 counts["states of nodes and workloads"] += 1
                 yield cluster.differences + found
                 cluster.differences = []
+                if cluster.is_rolling_out and view.is_rolled_out(sides[0]):
+                    cluster.is_rolling_out = False
                 has_advanced = cluster.advance(sides)
         counts[COMPLETE] += 1
 
@@ -99,7 +101,7 @@ class Life:
             sides, now = cluster.objects(), time.monotonic()
             if sides != last_sides:
                 last_sides, last_views, views = sides, views, [view.view(side) for side in sides]
-                known = [facts.STALE_PROGRESS] if view.has_stale_progress(sides[0]) else []
+                known = [facts.ROLLING_OUT] if cluster.is_rolling_out and not view.is_rolled_out(sides[0]) else []
                 found = [difference.given(*known) for difference in view.compare(*views)]
                 due = next(pending(sides[0], cluster.kubelets.values()), None)
                 if views != last_views:
