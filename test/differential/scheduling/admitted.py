@@ -28,7 +28,8 @@ def scheduling_fields(spec: Json) -> Json:
     """The values by path. Among the empty ones, only a label selector means something."""
     kept = {field: spec.get(field) for field in POD_FIELDS}
     for group in ("initContainers", "containers"):
-        kept[group] = [{field: container.get(field) for field in CONTAINER_FIELDS} for container in spec.get(group, [])]
+        containers = spec.get(group) or []
+        kept[group] = [{field: container.get(field) for field in CONTAINER_FIELDS} for container in containers]
     return {
         field: value
         for field, value in leaves(kept)
