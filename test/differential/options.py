@@ -34,7 +34,7 @@ SHORT_CASES = {
     "rules": range(3),
     "admission": (2, 3, 13, 16),
     "webhooks": range(5),
-    "scheduler": range(2),
+    "scheduler": (7, 8),
     "nodes": range(4),
 }
 

@@ -205,6 +205,8 @@ def existing_pod(draw: Draw) -> Json:
         spec["affinity"] = {"podAntiAffinity": {REQUIRED: [pod_term(draw, OPERATORS) for _ in draw.times()]}}
 
     if spec.get("priorityClassName") != "scheduler-high" and draw.chance(0.2):
+        # kube-scheduler obeys the anti-affinity of a nominated pod only if some other term applies too.
+        spec.pop("affinity", None)
         return pod | {"status": {"nominatedNodeName": node}}
 
     spec["nodeName"] = node
