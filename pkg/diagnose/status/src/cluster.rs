@@ -145,7 +145,7 @@ impl ClusterStatus {
         let mut response = None;
         let mut agent_failure = None;
         if let Ok(view) = &mut view {
-            view.add_roles(&host.roles);
+            view.add_local_roles(&host.roles, local_node);
             if let Some(local_node) = local_node
                 && view.objects.cluster.node_down(local_node).is_some()
             {

@@ -109,8 +109,18 @@ impl ClusterView {
         self.evidence = evidence;
     }
 
+    /// Adds this host's roles, except those in its agent's report. That report is newer, and a problem whose
+    /// cause has changed meanwhile would be listed twice.
+    pub(crate) fn add_local_roles(&mut self, roles: &Status, node: Option<&str>) {
+        let mut roles = roles.clone();
+        if let Some(Ok(report)) = node.and_then(|node| self.reports.get(node)) {
+            roles.retain(|name, _| !report.roles.contains_key(name));
+        }
+        self.add_roles(&roles);
+    }
+
     /// Adds the cluster-wide facts of a node's roles. All nodes that run a role report the same ones.
-    pub(crate) fn add_roles(&mut self, roles: &Status) {
+    fn add_roles(&mut self, roles: &Status) {
         for feature in features(roles) {
             if !self.features.contains(&feature) {
                 self.features.push(feature);

@@ -154,3 +154,16 @@ fn an_overlapping_network_is_reported_unless_its_route_may_lead_to_the_cluster()
         with_route(network, false).assert_findings(&[], "");
     }
 }
+
+#[test]
+fn the_report_of_the_local_agent_replaces_the_earlier_state_of_its_roles() {
+    let role =
+        |state: &str| json!({"ready": true, "facts": {"feature": {"states": [state], "problems": []}}});
+    let mut view = World::healthy().with("/n1/roles/a", role("new")).view();
+
+    let local = json!({"a": role("old"), "b": role("only local")});
+    view.add_local_roles(&serde_json::from_value(local).unwrap(), Some("n1"));
+
+    let states: Vec<_> = view.features.iter().flat_map(|feature| &feature.states).collect();
+    assert_eq!(states, ["new", "only local"]);
+}
