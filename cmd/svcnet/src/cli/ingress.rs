@@ -22,7 +22,6 @@ use svcnet_ingress::{Facts, IngressRole, Publisher};
 use svcnet_policy::userspace::Evaluator;
 use svcnet_ports::{Arbiter, Role};
 use svcnet_runtime::{Context, connect, ops, reported};
-use svcnet_sort::CompactSort as _;
 use svcnet_text::terminal;
 use svcnet_why::gather::run_requests;
 
@@ -227,7 +226,7 @@ fn read_files(path: &Path, objects: &mut Objects) -> anyhow::Result<()> {
     let mut paths = entries
         .map(|entry| entry.map(|entry| entry.path()))
         .collect::<Result<Vec<_>, _>>()?;
-    paths.compact_sort();
+    paths.sort();
 
     for entry in paths {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();

@@ -18,7 +18,6 @@ use svcnet_netlink::{Rtnl, bridge_filter};
 use svcnet_overlay::wireguard;
 use svcnet_proxy::{ipvs, uplinks};
 use svcnet_runtime::cache::{self, SecretKind};
-use svcnet_sort::CompactSort as _;
 
 use crate::host_record::HostRecord;
 use crate::{Data, FAMILIES, kubelet, mounts, readable_entries};
@@ -335,7 +334,7 @@ fn other_bridges(rtnl: &mut Rtnl) -> anyhow::Result<Vec<String>> {
 /// had done so already.
 pub(crate) fn parameter_restorations(record: &Sysctls, bridges: &[String]) -> Vec<Operation> {
     let mut originals = record.previous_values_in_order();
-    originals.compact_sort_by_key(|(name, _)| bridge_filter::parse_record_key(name).is_some());
+    originals.sort_by_key(|(name, _)| bridge_filter::parse_record_key(name).is_some());
 
     let mut operations = Vec::new();
     for (name, value) in originals {

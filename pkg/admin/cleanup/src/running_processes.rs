@@ -13,7 +13,6 @@ use std::time::SystemTime;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use svcnet_check::services::{Init, Verb};
-use svcnet_sort::CompactSort as _;
 
 /// The prefix of the sockets' abstract names. The kernel lists such names with `@` in front.
 const PREFIX: &str = "svcnet/process/";
@@ -88,7 +87,7 @@ pub fn running_processes(run_dirs: &[PathBuf]) -> Vec<RunningProcess> {
         .filter_map(|stream| peer_process(&stream))
         .collect();
 
-    processes.compact_sort();
+    processes.sort();
     processes.dedup();
     processes
 }

@@ -12,7 +12,6 @@ use http::Request;
 use http::header::HOST;
 use rustls::pki_types::ServerName;
 use svcnet_http_client::{Body, http1, start_tls};
-use svcnet_sort::CompactSort as _;
 use svcnet_store::{EtcdAdmin, EtcdConfig, EtcdMember, MANAGED_ETCD_HOST, MemberStatus};
 use svcnet_sync::Mutex;
 use tokio::net::TcpStream;
@@ -93,7 +92,7 @@ impl Cluster {
 
             // The own member comes first, so that it is preferred for every purpose.
             view.members
-                .compact_sort_by_key(|member| (!record.is_own(&member.peer), member.peer.id));
+                .sort_by_key(|member| (!record.is_own(&member.peer), member.peer.id));
             self.follow(record, &view.peers());
             view
         }
@@ -239,7 +238,7 @@ fn peer_of(member: EtcdMember, known: &View) -> Peer {
 /// Learners are left out, because they refuse nearly every call.
 fn voter_endpoints(record: &Record, peers: &[Peer]) -> Vec<SocketAddr> {
     let mut voters: Vec<&Peer> = peers.iter().filter(|peer| !peer.is_learner).collect();
-    voters.compact_sort_by_key(|peer| !record.is_own(peer));
+    voters.sort_by_key(|peer| !record.is_own(peer));
     voters
         .into_iter()
         .filter_map(|peer| record.endpoint(peer))

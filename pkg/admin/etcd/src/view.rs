@@ -1,6 +1,5 @@
 //! The members and their health, as this host has observed them.
 
-use svcnet_sort::CompactSort as _;
 use svcnet_store::{AlarmKind, EtcdAlarm, MemberStatus};
 
 use crate::fsync::Samples;
@@ -114,7 +113,7 @@ impl View {
             .iter()
             .map(|member| self.describe(member, record, fsyncs))
             .collect();
-        members.compact_sort_by(|a, b| a.name.cmp(&b.name));
+        members.sort_by(|a, b| a.name.cmp(&b.name));
         Report {
             reporter: record.identity.name.clone(),
             generation: record.generation,

@@ -10,7 +10,6 @@ use anyhow::Context as _;
 use prost::Message;
 use serde::de::DeserializeOwned;
 use svcnet_cni::cri::{Error, Runtime};
-use svcnet_sort::CompactSort as _;
 use tokio::task::JoinSet;
 
 use crate::cri_config::{CniConfig, CriConfig};
@@ -264,7 +263,7 @@ pub async fn pods(runtime: &Runtime) -> Result<Vec<Pod>, Error> {
         })
         .collect();
 
-    pods.compact_sort();
+    pods.sort();
     Ok(pods)
 }
 

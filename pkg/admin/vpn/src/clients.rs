@@ -8,7 +8,6 @@ use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
 use svcnet_model::read::node;
 use svcnet_model::wireguard::{ANNOTATION_VPN_CLIENTS, Announcement, ClusterNetwork, PublicKey, VpnClient};
-use svcnet_sort::CompactSort as _;
 
 use crate::NewClient;
 
@@ -69,7 +68,7 @@ pub(crate) fn list(nodes: &[Node]) -> anyhow::Result<Vec<Listed>> {
         }));
     }
 
-    all.compact_sort_by(|a, b| a.client.name.cmp(&b.client.name));
+    all.sort_by(|a, b| a.client.name.cmp(&b.client.name));
     Ok(all)
 }
 

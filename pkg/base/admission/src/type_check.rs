@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use svcnet_api::schema::{self, SchemaNode};
 use svcnet_api::{Fields as _, Kind, registry};
 use svcnet_cel::{Type, escape};
-use svcnet_sort::CompactSort as _;
 
 use crate::expression::Compiler;
 
@@ -29,7 +28,7 @@ pub fn type_check(policy: &Value, schemas: &dyn Schemas) -> Vec<Value> {
     let params = params_type(&spec["paramKind"], &kinds, schemas);
 
     kinds.retain(|kind| is_listed(&spec["matchConstraints"], kind));
-    kinds.compact_sort_by_key(|kind| (kind.group, kind.version, kind.kind));
+    kinds.sort_by_key(|kind| (kind.group, kind.version, kind.kind));
 
     let mut compilers = Vec::new();
     for kind in kinds.into_iter().take(KINDS_MAX) {

@@ -18,7 +18,6 @@ use svcnet_model::read::pod;
 use svcnet_model::types::Pod;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::reason;
-use svcnet_sort::CompactSort as _;
 use svcnet_websocket::port_forward::{self, Side};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -251,7 +250,7 @@ impl Agents {
         let mut pods = listed.map(|list| list.items).unwrap_or_default();
 
         // During a rollout a node has several Pods. The preferred one sorts last, and replaces the others.
-        pods.compact_sort_by_key(|pod| {
+        pods.sort_by_key(|pod| {
             let is_running = pod::phase(pod) == "Running";
             (is_running, pod.metadata.deletion_timestamp.is_none())
         });

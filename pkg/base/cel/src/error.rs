@@ -3,8 +3,6 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
-use svcnet_sort::CompactSort as _;
-
 /// The errors in an expression. For each one, it displays `ERROR: <input>:1:5: ...`, the line of
 /// the source and a caret. Kubernetes puts `compilation failed: ` before that.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +63,7 @@ impl fmt::Write for BoundedWriter {
 
 impl CompileError {
     pub(crate) fn new(source: &str, mut issues: Vec<Issue>) -> Self {
-        issues.compact_sort_by_key(|issue| issue.offset);
+        issues.sort_by_key(|issue| issue.offset);
 
         let mut text = String::new();
         for Issue { offset, message } in issues {

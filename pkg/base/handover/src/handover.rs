@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use socket2::{SockRef, Type};
-use svcnet_sort::CompactSort as _;
 use tokio::runtime::Handle;
 
 use crate::address::{self, Address};
@@ -310,7 +309,7 @@ impl Inherited {
                 })
             })
             .collect();
-        sockets.compact_sort_by_key(|socket| socket.address);
+        sockets.sort_by_key(|socket| socket.address);
 
         Self {
             sockets,

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
-use svcnet_sort::CompactSort as _;
-
 use crate::claims::{CertificateStatus, Claim, Claimant, Claims};
 use crate::view::{Request, Requests};
 
@@ -184,7 +182,7 @@ fn candidates<'a>(requests: &'a Requests, claims: &Claims) -> Vec<Candidate<'a>>
         }
     }
 
-    candidates.compact_sort_by_key(|candidate| {
+    candidates.sort_by_key(|candidate| {
         (
             !candidate.has_address,
             candidate.request.requested_since(candidate.name),

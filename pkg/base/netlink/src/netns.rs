@@ -19,7 +19,6 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
-use svcnet_sort::CompactSort as _;
 
 /// The directory of named namespaces, shared with `ip netns`.
 pub const DIRECTORY: &str = "/run/netns";
@@ -304,7 +303,7 @@ pub fn list() -> Result<Vec<String>, Error> {
         }
     }
 
-    names.compact_sort();
+    names.sort();
     Ok(names)
 }
 

@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
 
 use svcnet_files::READABLE;
-use svcnet_sort::CompactSort as _;
 use svcnet_sync::Mutex;
 
 use crate::sysctl;
@@ -90,7 +89,7 @@ impl Sysctls {
             .map(|entry| entry.path())
             .filter(|path| path.to_string_lossy().ends_with(FILE_SUFFIX))
             .collect();
-        paths.compact_sort();
+        paths.sort();
         paths.into_iter().map(|path| Self { path }).collect()
     }
 
@@ -107,7 +106,7 @@ impl Sysctls {
     /// The previous values in restore order: a parameter that sets others comes before them.
     pub fn previous_values_in_order(&self) -> Vec<(String, String)> {
         let mut previous: Vec<_> = self.previous_values().into_iter().collect();
-        previous.compact_sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
+        previous.sort_by_key(|(name, _)| ![IPV4_FORWARD, IPV6_FORWARD].contains(&name.as_str()));
         previous
     }
 

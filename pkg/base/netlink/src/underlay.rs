@@ -6,8 +6,6 @@ mod tests;
 
 use std::net::IpAddr;
 
-use svcnet_sort::CompactSort as _;
-
 pub use self::choice::{Choice, LinkSelector, Pattern};
 use crate::addr::{Address, is_reachable};
 pub use crate::compat::underlay::*;
@@ -106,7 +104,7 @@ pub fn find<'a, S: Socket>(
             None => None,
         };
         if let Some(source) = reach_route.and_then(|route| route.source) {
-            addresses.compact_sort_by_key(|address| address.net.addr() != source);
+            addresses.sort_by_key(|address| address.net.addr() != source);
         }
 
         let candidates = Candidates {
@@ -285,7 +283,7 @@ impl Candidates<'_> {
             .map(|a| a.net.addr())
             .filter(|a| is_reachable(*a))
             .collect();
-        usable.compact_sort_by_key(IpAddr::is_ipv6);
+        usable.sort_by_key(IpAddr::is_ipv6);
         usable
     }
 

@@ -6,7 +6,6 @@ use anyhow::{Context as _, bail};
 use serde::Serialize;
 use svcnet_model::node_addresses::Port;
 use svcnet_model::types::Protocol;
-use svcnet_sort::CompactSort as _;
 
 use crate::claim::{Holder, Reach};
 use crate::decide::RESERVED_HOURS;
@@ -82,7 +81,7 @@ pub fn list(data_dir: &Path, run_dir: &Path) -> anyhow::Result<Vec<Row>> {
         add_claim_rows(entry, &mut rows);
     }
 
-    rows.compact_sort_by_key(|row| (row.port, row.state, row.user.clone(), row.address.clone()));
+    rows.sort_by_key(|row| (row.port, row.state, row.user.clone(), row.address.clone()));
     // A pod claims its ports as an object and as a sandbox.
     rows.dedup();
     Ok(rows)

@@ -1,7 +1,6 @@
 //! Removes the fields that a schema does not specify.
 
 use serde_json::{Map, Value};
-use svcnet_sort::CompactSort;
 
 use crate::limits::UNKNOWN_FIELDS_MAX;
 use crate::numbers::INTEGER_MAX;
@@ -15,8 +14,8 @@ pub(crate) fn prune(shape: &Shape, object: &mut Value) -> Vec<String> {
         pruner.prune_object(Some(shape), fields, &Location::Root, Mode::Root);
     }
 
-    pruner.unknown.compact_sort();
-    pruner.unknown_in_metadata.compact_sort();
+    pruner.unknown.sort();
+    pruner.unknown_in_metadata.sort();
     pruner.unknown.append(&mut pruner.unknown_in_metadata);
     pruner.unknown
 }

@@ -5,7 +5,6 @@ use std::fmt::{self, Write as _};
 use serde_json::Value;
 use svcnet_model::field::Problem;
 use svcnet_model::{FieldError, FieldPath};
-use svcnet_sort::CompactSort;
 
 use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX};
 use crate::shape::{Keyword, Shape, Slot};
@@ -112,7 +111,7 @@ impl Report {
     }
 
     pub(crate) fn sort(&mut self) {
-        self.errors.compact_sort_by_key(ToString::to_string);
+        self.errors.sort_by_key(ToString::to_string);
     }
 
     /// Reports an empty text as required, and any other text as invalid.

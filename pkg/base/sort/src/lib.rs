@@ -1,12 +1,11 @@
-//! A stable sort whose machine code is shared by all element types.
-//!
-//! The sorts of the standard library are compiled again for each element type and comparison, at about 5 kB
-//! each. These methods sort a vector of indices through a `dyn` comparison, and then permute the slice. That
-//! costs one allocation, and an indirect call per comparison, so hot paths keep the standard sorts.
+//! Deprecated wrappers around the stable sorts of slices.
+
+#![expect(deprecated, reason = "implements the deprecated trait")]
 
 use std::cmp::Ordering;
 
 /// Equivalents of the stable sorts of slices.
+#[deprecated = "use `sort`, `sort_by` or `sort_by_key`"]
 pub trait CompactSort<T> {
     /// Like [`slice::sort_by`].
     fn compact_sort_by(&mut self, compare: impl FnMut(&T, &T) -> Ordering);
@@ -26,36 +25,8 @@ pub trait CompactSort<T> {
 }
 
 impl<T> CompactSort<T> for [T] {
-    fn compact_sort_by(&mut self, mut compare: impl FnMut(&T, &T) -> Ordering) {
-        let order = sorted_indices(self.len(), &mut |a, b| compare(&self[a], &self[b]));
-        permute(order, &mut |a, b| self.swap(a, b));
-    }
-}
-
-#[inline(never)]
-fn sorted_indices(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<usize> {
-    if len < 2 {
-        return Vec::new();
-    }
-    let mut order: Vec<usize> = (0..len).collect();
-    order.sort_by(|a, b| compare(*a, *b));
-    order
-}
-
-/// Moves the element at `order[i]` to position `i`, by following each cycle of the permutation once.
-#[inline(never)]
-fn permute(mut order: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
-    for start in 0..order.len() {
-        let mut position = start;
-        loop {
-            // A finished position points to itself.
-            let source = std::mem::replace(&mut order[position], position);
-            if source == start || source == position {
-                break;
-            }
-            swap(position, source);
-            position = source;
-        }
+    fn compact_sort_by(&mut self, compare: impl FnMut(&T, &T) -> Ordering) {
+        self.sort_by(compare);
     }
 }
 

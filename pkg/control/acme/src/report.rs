@@ -8,7 +8,6 @@ use svcnet_model::wellknown::component;
 use svcnet_runtime::Context;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
-use svcnet_sort::CompactSort as _;
 
 use crate::clock::time;
 use crate::config::Config;
@@ -120,7 +119,7 @@ impl Snapshot<'_> {
 
         // Namespaces take turns, each with its renewals first.
         let mut candidates = Vec::from_iter(self.candidates);
-        candidates.compact_sort_by_key(|candidate| candidate.urgency());
+        candidates.sort_by_key(|candidate| candidate.urgency());
 
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         let mut turns: Vec<Vec<ObjectProblem>> = Vec::new();

@@ -13,7 +13,6 @@ use serde::Deserialize;
 use svcnet_api::registry::{by_resource, stored_kinds};
 use svcnet_api::{ApiError, Kind, Reason};
 use svcnet_runtime::backoff::Backoff;
-use svcnet_sort::CompactSort as _;
 use svcnet_store::Range;
 use tokio::time::Instant;
 
@@ -134,7 +133,7 @@ fn evict_above(events: &mut Vec<StoredEvent>, bytes_max: usize) -> Vec<StoredEve
         return Vec::new();
     }
 
-    events.compact_sort_by_key(|event| (event.is_warning, event.revision));
+    events.sort_by_key(|event| (event.is_warning, event.revision));
     let mut by_namespace: BTreeMap<String, VecDeque<StoredEvent>> = BTreeMap::new();
     for event in events.drain(..) {
         let (namespace, _) = event.namespace_and_name();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use svcnet_model::meta;
-use svcnet_sort::CompactSort as _;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, Error, StoredRecord};
@@ -160,7 +159,7 @@ impl Files {
         let mut first_files: BTreeMap<Identity<'_>, &str> = BTreeMap::new();
         for (name, file) in &self.by_name {
             let mut problems = file.problems.clone();
-            problems.compact_sort_by_key(|problem| !problem.is_retried());
+            problems.sort_by_key(|problem| !problem.is_retried());
 
             for object in &file.objects {
                 let first = *first_files.entry(object.identity()).or_insert(name);
@@ -356,7 +355,7 @@ impl File {
         }
 
         // Namespaces and definitions come last, because they must be empty.
-        removed_objects.compact_sort_by_key(|object| object.stage() == Stage::Prerequisite);
+        removed_objects.sort_by_key(|object| object.stage() == Stage::Prerequisite);
         let declared: Vec<&ObjectRef> = others.objects().chain(&self.objects).collect();
         let is_in_grace = scanned_at < work.deletions_after + COLLECTION_GRACE;
         let mut awaits_collection = false;

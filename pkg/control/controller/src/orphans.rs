@@ -19,7 +19,6 @@ use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_runtime::controller::{Controller, Events, Mark, Writer};
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::{Index, Informers, SharedKey};
-use svcnet_sort::CompactSort as _;
 use tokio::time::Instant;
 
 use crate::pods::{self, Event, node_of};
@@ -143,7 +142,7 @@ impl OrphanController {
             return;
         }
 
-        finished.compact_sort_by_key(|&(key, pod)| (!pod.is_evicted, pod.created_second, &key.name));
+        finished.sort_by_key(|&(key, pod)| (!pod.is_evicted, pod.created_second, &key.name));
         for (key, pod) in finished.into_iter().take(count) {
             self.surplus.insert(pod.uid.clone());
             mark(key.clone());

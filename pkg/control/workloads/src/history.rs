@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use svcnet_model::read::patch::replace_template;
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 use crate::kind::Kind;
 use crate::object::Controller;
@@ -89,9 +88,7 @@ impl<'a> History<'a> {
         outcome.operations.extend(operations);
 
         revisions.retain(|revision| revision.meta.undecodable.is_none());
-        revisions.compact_sort_by_key(|revision| {
-            (revision.number, revision.meta.created, &revision.meta.key.name)
-        });
+        revisions.sort_by_key(|revision| (revision.number, revision.meta.created, &revision.meta.key.name));
         Self { revisions }
     }
 

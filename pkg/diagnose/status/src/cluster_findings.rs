@@ -6,7 +6,6 @@ use std::fmt;
 use k8s_openapi::api::core::v1::Node;
 use serde::Serialize;
 use svcnet_model::read::node;
-use svcnet_sort::CompactSort as _;
 use svcnet_text::table;
 
 use crate::catalogue::{FindingId, Section, Severity};
@@ -150,7 +149,7 @@ impl ClusterFindings {
             })
             .collect();
 
-        problems.compact_sort_by_key(|problem| problem.service);
+        problems.sort_by_key(|problem| problem.service);
         problems.dedup_by_key(|problem| problem.service);
         problems
     }

@@ -5,7 +5,6 @@ use std::fmt;
 
 use serde::Serialize;
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 use svcnet_why::findings::Diagnosis;
 
 use crate::catalogue::{FindingId, Severity};
@@ -280,7 +279,7 @@ pub(crate) fn write_line(
 
 /// Errors first, and causes before their effects.
 pub(crate) fn sort(findings: &mut Vec<Finding>) {
-    findings.compact_sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
+    findings.sort_by(|a, b| sort_key(a).cmp(&sort_key(b)));
     findings.dedup();
 }
 

@@ -12,7 +12,6 @@ use svcnet_netlink::conntrack::{self, EndTimeouts};
 use svcnet_netlink::nft::{Family, Socket};
 use svcnet_netlink::sysctl;
 use svcnet_proxy::inspect::RECENT;
-use svcnet_sort::CompactSort as _;
 
 /// The agent's handler that takes a [`FlowQuery`] and returns a [`FlowTable`].
 pub const FLOWS: &str = "/inspect/flows";
@@ -172,9 +171,9 @@ impl FlowCounts {
 impl Aggregator {
     fn new(query: &FlowQuery) -> Self {
         let mut pod_networks = IpNet::aggregate(&query.pod_networks);
-        pod_networks.compact_sort_by_key(IpNet::network);
+        pod_networks.sort_by_key(IpNet::network);
         let mut node_addresses = query.node_addresses.clone();
-        node_addresses.compact_sort();
+        node_addresses.sort();
 
         Self {
             pod_networks,
@@ -238,7 +237,7 @@ impl Aggregator {
 
     fn finish(self) -> FlowTable {
         let mut flows: Vec<_> = self.flows.into_iter().collect();
-        flows.compact_sort_by_key(|(flow, counts)| (std::cmp::Reverse(counts.total()), *flow));
+        flows.sort_by_key(|(flow, counts)| (std::cmp::Reverse(counts.total()), *flow));
 
         let is_truncated = self.is_truncated || flows.len() > RETURNED_FLOWS_MAX;
         flows.truncate(RETURNED_FLOWS_MAX);

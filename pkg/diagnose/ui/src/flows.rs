@@ -8,7 +8,6 @@ use serde::Serialize;
 use svcnet_model::types::Protocol;
 use svcnet_policy::drops::{DroppedFlow, Lookup};
 use svcnet_proxy::inspect::RECENT;
-use svcnet_sort::CompactSort as _;
 
 use crate::address_book::{AddressBook, Peer, PeerKind};
 use crate::conntrack_flows::{Flow, FlowCounts};
@@ -237,9 +236,9 @@ impl<'a> Flows<'a> {
             row.counts.total() > row.counts.unanswered.into() || !denied.contains(&(&row.from, &row.to))
         });
 
-        flows.compact_sort_by_key(|(_, row)| Reverse(row.counts.total()));
+        flows.sort_by_key(|(_, row)| Reverse(row.counts.total()));
         // Internet scanners must not displace workloads.
-        drops.compact_sort_by_key(|(_, row)| {
+        drops.sort_by_key(|(_, row)| {
             let age = row.denied.as_ref().map(|denied| denied.age_seconds);
             (row.from.kind == PeerKind::External, age)
         });

@@ -11,7 +11,6 @@ use svcnet_model::types::{ObjectKey, Pod, Protocol};
 use svcnet_policy::model::{Block, Direction, Peer, PodSelector, PortMatch, Rule};
 use svcnet_policy::tiers::{ClusterPolicy, Tiers};
 use svcnet_policy::view::{NamedPort, PodFacts, View};
-use svcnet_sort::CompactSort as _;
 
 /// Represents the addresses that are in no `ipBlock` (TEST-NET-3, RFC 5737).
 const OTHER_ADDRESSES: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1));
@@ -229,9 +228,8 @@ pub(crate) fn groups(view: &View, tiers: &Tiers, pods: &[Pod]) -> Vec<Group> {
     }
 
     let mut groups: Vec<Group> = groups.into_values().collect();
-    groups.compact_sort_by(|a, b| {
-        (a.is_ingress, &a.namespace, &a.names).cmp(&(b.is_ingress, &b.namespace, &b.names))
-    });
+    groups
+        .sort_by(|a, b| (a.is_ingress, &a.namespace, &a.names).cmp(&(b.is_ingress, &b.namespace, &b.names)));
     groups.extend(external_groups(&references.blocks));
     groups
 }

@@ -9,7 +9,6 @@ use svcnet_policy::model::{Direction, Peer, Policy, PortMatch, Rule};
 use svcnet_policy::tiers::{Cause, ClusterPolicy, ClusterRule, Connection, Decision, Tier, Tiers};
 use svcnet_policy::verdict::{ConnectionEnd, Target};
 use svcnet_policy::view::View;
-use svcnet_sort::CompactSort as _;
 use svcnet_why::Cluster;
 
 use crate::policy_groups::{Group, groups};
@@ -108,7 +107,7 @@ fn truncate_groups(groups: &mut Vec<Group>) {
     let first_external = groups.partition_point(|group| group.pod.is_some());
     let external = groups.split_off(first_external);
 
-    groups.compact_sort_by_key(|group| !group.is_isolated());
+    groups.sort_by_key(|group| !group.is_isolated());
     groups.truncate(GROUPS_MAX - external.len().min(EXTERNAL_GROUPS_RESERVED));
 
     groups.extend(external);
@@ -368,7 +367,7 @@ fn tier_rows(view: &View, tiers: &Tiers, tier: Tier) -> Vec<PolicyRow> {
         .iter()
         .filter(|(_, policy)| policy.tier == tier)
         .collect();
-    policies.compact_sort_by_key(|(_, policy)| policy.priority);
+    policies.sort_by_key(|(_, policy)| policy.priority);
 
     let mut rows = Vec::new();
     for (name, policy) in policies {

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use svcnet_sort::CompactSort as _;
 use svcnet_status::Severity;
 
 use crate::node_paths::AgentRow;
@@ -204,7 +203,7 @@ fn nodes(view_model: &ViewModel) -> Vec<Line> {
         rows.push((style(is_broken), cells.map(str::to_string)));
     }
 
-    rows.compact_sort_by_key(|(style, _)| *style != Style::Fault);
+    rows.sort_by_key(|(style, _)| *style != Style::Fault);
     table(["NODE", "STATE", "ADDRESS", "PODS", "PATHS TO OTHER NODES"], rows)
 }
 
@@ -229,7 +228,7 @@ fn services(view_model: &ViewModel) -> Vec<Line> {
         .collect();
 
     let mut services: Vec<(&String, &ServiceRow)> = view_model.services.iter().collect();
-    services.compact_sort_by_key(|(key, _)| {
+    services.sort_by_key(|(key, _)| {
         let is_faulty = faulty.contains(key);
         let is_exposed = view_model.entry_points.contains_key(*key);
         (Reverse(is_faulty), Reverse(is_exposed))

@@ -14,7 +14,6 @@ use svcnet_model::read::service::{self, ServicePort, TargetPort};
 use svcnet_model::read::{endpoint_slice, pod};
 use svcnet_model::selector::LabelSelector;
 use svcnet_model::types::{Family, Pod, Protocol};
-use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::missing_pods::missing_pods;
@@ -233,7 +232,7 @@ fn unmatched_port_name(
         .flat_map(|slice| endpoint_slice::ports(slice))
         .map(|(name, protocol, number)| port_text(name, protocol, number))
         .collect();
-    ports.compact_sort();
+    ports.sort();
     ports.dedup();
 
     let protocol = protocol.as_str();
@@ -337,7 +336,7 @@ fn near_matches(cluster: &Cluster, service: &Service, selector: &BTreeMap<String
         }
     }
 
-    near.compact_sort();
+    near.sort();
     near.into_iter()
         .take(SUGGESTIONS_MAX)
         .map(|(_, text)| text)
@@ -369,7 +368,7 @@ fn wrong_target_port(service: &str, port: ServicePort<'_>, ready: &[&Pod]) -> Op
         }
     }
 
-    names.compact_sort();
+    names.sort();
 
     let text = format!(
         "has no endpoints: its targetPort {target:?} is not a container port of its pods, whose ports are {}",

@@ -2,7 +2,6 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use svcnet_model::names;
-use svcnet_sort::CompactSort as _;
 
 use crate::cluster::{Cluster, key_of, name_of, namespace_of};
 use crate::reason::{Reason, reason};
@@ -140,7 +139,7 @@ fn best_suggestions(name: &str, candidates: impl Iterator<Item = Suggestion>) ->
     let mut suggestions: Vec<_> = candidates
         .filter(|candidate| candidate.distance <= limit)
         .collect();
-    suggestions.compact_sort();
+    suggestions.sort();
 
     suggestions
         .into_iter()

@@ -8,7 +8,6 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use svcnet_ports::admin::{self, State};
 use svcnet_ports::{Claim, Holder, Ledger, Port, Reach, Refusal};
-use svcnet_sort::CompactSort as _;
 
 /// The path of the agent's handler for [`PortConflicts::read`].
 pub const PORTS: &str = "/inspect/ports";
@@ -145,7 +144,7 @@ fn pending_claims(ledger: &Ledger, port: Option<Port>) -> Vec<Waiting> {
         }
     }
 
-    waiting.compact_sort_by_key(|waiting| !waiting.has_lost);
+    waiting.sort_by_key(|waiting| !waiting.has_lost);
     waiting.truncate(WAITING_MAX);
     waiting
 }

@@ -5,7 +5,6 @@ use nix::sys::signal::Signal;
 use svcnet_lab_kubelet::images::engine::Engine;
 use svcnet_lab_kubelet::sandbox::{self, SandboxRuntime};
 use svcnet_netlink::netns::{self, NetNs};
-use svcnet_sort::CompactSort as _;
 
 use crate::cluster_pods;
 pub use crate::compat::down::*;
@@ -99,7 +98,7 @@ fn kill_all(dir: &LabDir, names: &[String]) -> anyhow::Result<usize> {
     let mut count = 0;
     for _ in 0..SWEEPS_MAX {
         remaining.extend(process::inside(&ids));
-        remaining.compact_sort();
+        remaining.sort();
         remaining.dedup();
         remaining.retain(|process| process.is_alive());
         if remaining.is_empty() {

@@ -30,7 +30,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use svcnet_files::READABLE;
 use svcnet_files::tree::{Proof, remove_tree};
-use svcnet_sort::CompactSort as _;
 
 use crate::names::{LAN, LabName, Member, NodeId, PodName, Stack, ip_list};
 use crate::process::ProcessId;
@@ -457,6 +456,6 @@ fn children<T: std::str::FromStr + Ord>(path: &Path) -> Vec<T> {
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
-    names.compact_sort();
+    names.sort();
     names
 }

@@ -10,7 +10,6 @@ use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use svcnet_files::{READABLE, remove, rename, temporary_path};
-use svcnet_sort::CompactSort as _;
 
 pub use crate::compat::conflist::*;
 use crate::loopback;
@@ -65,7 +64,7 @@ pub(crate) fn competing_configs(dir: &Path) -> Vec<PathBuf> {
     let mut competing: Vec<PathBuf> = files_in(dir)
         .filter(|path| precedes_ours(path) && !delegates_to_us(path))
         .collect();
-    competing.compact_sort();
+    competing.sort();
     competing
 }
 
@@ -113,7 +112,7 @@ pub fn disabled_configs(dir: &Path) -> Vec<(PathBuf, PathBuf)> {
             Some((path, original))
         })
         .collect();
-    pairs.compact_sort();
+    pairs.sort();
     pairs
 }
 

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use svcnet_netlink::nft::Family;
-use svcnet_sort::CompactSort as _;
 
 use crate::model::{Direction, Namespaces, ObjectKey, Peer, PodSelector, Policy, PortMatch, Protocol, Rule};
 use crate::ranges::{self, Range};
@@ -427,7 +426,7 @@ fn isolate(
         [] => return,
         [chain] => chain.clone(),
         _ => {
-            chains.compact_sort();
+            chains.sort();
             let name = hashed_name(&format!("{}-all", chain_prefix(direction)), &chains.join(" "));
             let rules = chains.into_iter().map(RuleSpec::Jump).collect();
             entries.insert(Entry::Chain(Arc::new(ChainSpec {

@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use svcnet_netlink::nft::Family;
-use svcnet_sort::CompactSort as _;
 
 pub use crate::compat::plan::*;
 use crate::desired::{ChainSpec, Element, Entry, Name, SetSpec};
@@ -130,7 +129,7 @@ impl Plan {
             ops.extend(common.iter().map(|op| (*family, op.clone())));
         }
 
-        ops.compact_sort();
+        ops.sort();
         Self { ops }
     }
 }

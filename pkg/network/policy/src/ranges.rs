@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use svcnet_netlink::nft::Family;
-use svcnet_sort::CompactSort as _;
 
 use crate::model::Block;
 
@@ -24,7 +23,7 @@ pub fn union(family: Family, blocks: &[&Block]) -> Vec<Range> {
 
 /// Sorts ranges and merges overlapping or adjacent ones.
 pub fn merge<T: Copy + Ord + Into<u128>>(ranges: &mut Vec<(T, T)>) {
-    ranges.compact_sort();
+    ranges.sort();
     ranges.dedup_by(|(next_first, next_last), (_, last)| {
         let is_contiguous = (*next_first).into() <= (*last).into().saturating_add(1);
         if is_contiguous {

@@ -8,7 +8,6 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use svcnet_model::read::pod;
 use svcnet_model::types::Pod;
 use svcnet_model::wellknown::ANNOTATION_RUNTIME_UID;
-use svcnet_sort::CompactSort as _;
 
 use crate::model::{Direction, Namespaces, ObjectKey, PodSelector, Policy, Protocol};
 
@@ -55,7 +54,7 @@ impl PodFacts {
                 })
             })
             .collect();
-        ports.compact_sort();
+        ports.sort();
         ports.dedup();
 
         let meta = &pod.metadata;

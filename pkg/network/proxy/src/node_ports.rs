@@ -6,7 +6,6 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use svcnet_sort::CompactSort as _;
 
 /// All addresses, or those in some networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +32,7 @@ impl NodePortAddresses {
         if self.primary {
             networks.extend(node.iter().copied().map(IpNet::from));
         }
-        networks.compact_sort();
+        networks.sort();
         networks.dedup();
         Some(networks)
     }

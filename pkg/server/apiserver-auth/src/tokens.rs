@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use svcnet_api::{ApiError, Reason, names};
 use svcnet_apiserver_object::records::Records;
-use svcnet_sort::CompactSort as _;
 use svcnet_store::CommitError;
 use svcnet_sync::RwLock;
 use tokio::time::sleep;
@@ -215,7 +214,7 @@ impl Tokens {
     /// All tokens without their secrets, oldest first.
     pub fn list(&self) -> Value {
         let mut all = self.all();
-        all.compact_sort_by_key(|token| token.created);
+        all.sort_by_key(|token| token.created);
 
         let server = json!({
             "id": SERVER_ID,

@@ -1,7 +1,6 @@
 //! Columns of Nodes.
 
 use serde_json::{Value, json};
-use svcnet_sort::CompactSort as _;
 
 use super::{AGE, NAME, NONE, column, or_none, wide};
 use crate::kind::Column;
@@ -74,7 +73,7 @@ fn roles(node: &Value) -> String {
         }
     }
 
-    roles.compact_sort();
+    roles.sort();
     roles.dedup();
     roles.join(",")
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use svcnet_sort::CompactSort as _;
 
 use crate::columns::{AGE, NAME, column};
 use crate::field::FieldError;
@@ -85,7 +84,7 @@ fn usage(quota: &Value, include: fn(&str) -> bool) -> String {
     let status = &quota["status"];
     let mut hard: Vec<(&String, &str)> = status.entries("hard").collect();
     hard.retain(|(name, _)| include(name));
-    hard.compact_sort();
+    hard.sort();
 
     let mut texts = Vec::new();
     for (name, hard) in hard {

@@ -1,7 +1,5 @@
 //! `format`, as in version 2 of cel-go's string library, which prints numbers for the locale en-US.
 
-use svcnet_sort::CompactSort as _;
-
 use super::conversions::to_string;
 use crate::budget::Meter;
 use crate::error::{EvalError, Result, fail};
@@ -147,7 +145,7 @@ impl Output<'_> {
             self.write_item(&key)?;
             keys.push((self.text.split_off(start), key));
         }
-        keys.compact_sort_by(|(left, _), (right, _)| left.cmp(right));
+        keys.sort_by(|(left, _), (right, _)| left.cmp(right));
 
         self.push("{")?;
         for (index, (text, key)) in keys.iter().enumerate() {

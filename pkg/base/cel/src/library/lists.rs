@@ -2,8 +2,6 @@
 
 use std::cmp::Ordering;
 
-use svcnet_sort::CompactSort as _;
-
 use super::operators::{arithmetic, contains};
 use crate::budget::{Meter, scale_cost};
 use crate::error::{EvalError, Result, fail};
@@ -218,7 +216,7 @@ fn sort<'a>(list: &List<'a>, keys: &List<'a>, meter: &mut Meter) -> Result<Value
 
     // The sort may panic unless the order is total, so the comparisons must not run out of budget.
     let mut sorted: Vec<_> = pairs.iter().collect();
-    sorted.compact_sort_by(|(left, _), (right, _)| {
+    sorted.sort_by(|(left, _), (right, _)| {
         order(left, right, &mut Meter::new(u64::MAX)).unwrap_or(Ordering::Equal)
     });
 

@@ -13,7 +13,6 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use svcnet_netlink::iptables::DropPolicy;
 use svcnet_netlink::nft::{Family, Hook, NfFamily, Table};
-use svcnet_sort::CompactSort as _;
 
 use crate::{Error, Owner};
 
@@ -134,7 +133,7 @@ fn evaluate(settings: &Settings, observed: &Observed) -> Vec<Leftover> {
     found.extend(firewalls::evaluate(settings, observed));
     found.extend(foreign_rules(&observed.chains));
 
-    found.compact_sort_by_key(|leftover| !leftover.breaks);
+    found.sort_by_key(|leftover| !leftover.breaks);
     found
 }
 
@@ -145,7 +144,7 @@ fn cni_network(settings: &Settings, files: &[CniConfig]) -> Option<Leftover> {
         .iter()
         .filter(|config| config.file_name < settings.cni_conf_file && !config.plugin.starts_with("multus"))
         .collect();
-    preceding.compact_sort();
+    preceding.sort();
 
     let CniConfig {
         file_name: first,
@@ -288,7 +287,7 @@ fn foreign_rules(chains: &[ObservedChain]) -> Vec<Leftover> {
 
     let mut tables: Vec<&Table> = chains.iter().map(|chain| &chain.table).collect();
     tables.retain(|table| ["kube-proxy", "flannel-ipv4", "flannel-ipv6", "calico"].contains(&&*table.name));
-    tables.compact_sort_by_key(ToString::to_string);
+    tables.sort_by_key(ToString::to_string);
     tables.dedup();
     found.extend(tables.into_iter().map(|table| Leftover {
         what: format!("rules of {}", Owner::of(&table.name)),

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-use svcnet_sort::CompactSort as _;
 
 use super::{AddressRange, IPAddressPool, L2Advertisement, LegacyConfig, NamespaceEffect, RangeError, Rank};
 use crate::selector::{LabelSelector, SelectorError};
@@ -211,7 +210,7 @@ impl<'a> Coverage<'a> {
                 .collect();
             (pool, matching)
         }));
-        self.pools[start..].compact_sort_by(|(a, _), (b, _)| a.rank.cmp(&b.rank));
+        self.pools[start..].sort_by(|(a, _), (b, _)| a.rank.cmp(&b.rank));
     }
 
     /// The advertisements for an address of a Service with these labels: at least one.

@@ -8,7 +8,6 @@ use std::str::FromStr;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde::Deserialize as _;
 use serde_json::Value;
-use svcnet_sort::CompactSort as _;
 
 use super::parse::parse;
 use crate::names;
@@ -116,7 +115,7 @@ impl Requirement {
         }
 
         let mut values = values.to_vec();
-        values.compact_sort();
+        values.sort();
         values.dedup();
         Ok(Self {
             key: key.to_string(),
@@ -251,7 +250,7 @@ impl TryFrom<&meta::LabelSelector> for LabelSelector {
         }
 
         // kube-apiserver sorts the requirements by key too.
-        requirements.compact_sort_by(|a, b| a.key.cmp(&b.key));
+        requirements.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Self { requirements })
     }
 }

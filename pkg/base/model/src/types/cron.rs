@@ -8,7 +8,6 @@ use std::str::FromStr;
 use jiff::civil::{Date, time};
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp};
-use svcnet_sort::CompactSort as _;
 
 use super::GoDuration;
 
@@ -300,7 +299,7 @@ impl Fields {
             }
         }
 
-        times.compact_sort();
+        times.sort();
         times
     }
 }

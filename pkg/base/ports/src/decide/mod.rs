@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use svcnet_model::node_addresses::Port;
-use svcnet_sort::CompactSort as _;
 
 pub(crate) use self::reservations::RESERVED_HOURS;
 use crate::claim::{Claim, Holder, Role};
@@ -90,7 +89,7 @@ fn assign_ports(ledger: &mut Ledger, host: &Host) {
     }
 
     // The proxy serves a new node port before it is decided, so it goes first.
-    queue.compact_sort_by_key(|entry| (!matches!(entry.claim.holder, Holder::NodePort(_)), entry.since));
+    queue.sort_by_key(|entry| (!matches!(entry.claim.holder, Holder::NodePort(_)), entry.since));
 
     for entry in &mut queue {
         let held = std::mem::take(&mut entry.held);

@@ -6,7 +6,6 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use svcnet_sort::CompactSort as _;
 use tokio::time::Instant;
 
 const BURST: u32 = 25;
@@ -52,7 +51,7 @@ impl EventLimit {
     /// Drops the fuller half of the buckets. Objects that are being limited stay limited.
     fn evict(&mut self) {
         let mut buckets: Vec<(u64, Instant)> = self.full_at.drain().collect();
-        buckets.compact_sort_by_key(|(_, full_at)| *full_at);
+        buckets.sort_by_key(|(_, full_at)| *full_at);
         self.full_at.extend(buckets.into_iter().skip(BUCKETS_MAX / 2));
     }
 }

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use serde_json::{Value, json};
 use svcnet_model::{FieldError, FieldPath, Fields};
-use svcnet_sort::CompactSort;
 
 use crate::report::{Location, Report, go_json};
 use crate::rules::{self, REQUEST_BYTES_MAX, field_path};
@@ -52,8 +51,7 @@ impl Costs {
         self.total = self.total.saturating_add(cost);
         if cost >= SCHEMA_COST_MAX / 100 {
             self.most_expensive.push((cost, rule.child(field)));
-            self.most_expensive
-                .compact_sort_by_key(|(cost, _)| Reverse(*cost));
+            self.most_expensive.sort_by_key(|(cost, _)| Reverse(*cost));
             self.most_expensive.truncate(CONTRIBUTORS_MAX);
         }
     }

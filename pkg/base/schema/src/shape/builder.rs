@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 use svcnet_model::Fields;
-use svcnet_sort::CompactSort;
 
 use super::{
     AdditionalProperties, Bound, Constraints, DefaultValue, EMBEDDED, INT_OR_STRING, JsonType, Keyword,
@@ -161,7 +160,7 @@ fn build_structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Ho
             properties.push((name.into(), child.shape.clone()));
         }
     }
-    properties.compact_sort_by(|(a, _), (b, _)| a.cmp(b));
+    properties.sort_by(|(a, _), (b, _)| a.cmp(b));
 
     let allowed = schema["additionalProperties"].as_bool();
 

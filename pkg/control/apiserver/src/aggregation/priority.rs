@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use svcnet_api::{Kind, registry};
-use svcnet_sort::CompactSort as _;
 
 /// The group version of `kubectl top`.
 pub(crate) const METRICS_GROUP: &str = "metrics.k8s.io";
@@ -55,7 +54,7 @@ impl Api {
     pub(super) fn local(custom: &[&Kind]) -> Vec<Self> {
         let mut all: Vec<(&str, &str)> = built_in().collect();
         all.extend(custom.iter().map(|kind| (kind.group, kind.version)));
-        all.compact_sort();
+        all.sort();
         all.dedup();
 
         all.into_iter()
@@ -137,7 +136,7 @@ pub(super) fn sort(apis: &mut [Api]) {
         *highest = api.group_priority.max(*highest);
     }
 
-    apis.compact_sort_by(|a, b| {
+    apis.sort_by(|a, b| {
         let by_group = groups.get(&b.group).cmp(&groups.get(&a.group));
         by_group
             .then_with(|| a.group.cmp(&b.group))

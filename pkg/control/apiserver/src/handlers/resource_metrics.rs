@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use svcnet_api::columns::IncludeObject;
 use svcnet_api::registry::by_resource;
 use svcnet_api::{ApiError, Fields as _, Kind, Reason};
-use svcnet_sort::CompactSort as _;
 
 use super::proxy::usage::{Kubelets, Outcome, Summary, Usage};
 use super::selection::{field_selector, label_selector};
@@ -275,7 +274,7 @@ impl Target {
             .flatten()
             .map(|stats| Some((&stats.name, stats.usage()?)))
             .collect::<Option<_>>()?;
-        containers.compact_sort_by_key(|(name, _)| *name);
+        containers.sort_by_key(|(name, _)| *name);
 
         let total = containers.iter().map(|(_, usage)| *usage).reduce(|a, b| Usage {
             time: a.time.min(b.time),

@@ -11,7 +11,6 @@ use svcnet_api::registry::by_resource;
 use svcnet_api::reserved_addresses::{self, Reserved};
 use svcnet_api::wellknown::NAMESPACE_SYSTEM;
 use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _};
-use svcnet_sort::CompactSort as _;
 
 use super::Registry;
 use crate::object;
@@ -75,7 +74,7 @@ struct Coverage {
 impl Coverage {
     fn of<'a>(ranges: impl Iterator<Item = &'a AddressRange>) -> Self {
         let mut bounds: Vec<_> = ranges.map(|range| (range.first(), range.last())).collect();
-        bounds.compact_sort();
+        bounds.sort();
 
         let mut highest = IpAddr::from([0; 4]);
         for (_, last) in &mut bounds {

@@ -9,7 +9,6 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 use svcnet_model::types::legacy;
-use svcnet_sort::CompactSort as _;
 
 use crate::family::Family;
 
@@ -246,7 +245,7 @@ impl ServiceFields {
             allocated.push(self.health_check_node_port);
         }
 
-        allocated.compact_sort();
+        allocated.sort();
         allocated.dedup();
         allocated
     }

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use svcnet_model::wellknown::{LABEL_MANAGED_BY, LABEL_SERVICE_NAME};
-use svcnet_sort::CompactSort as _;
 
 use super::model::{
     ANNOTATION_LEADER, ANNOTATION_OVER_CAPACITY, Address, Distribution, ENDPOINTS_MANAGER, Endpoint,
@@ -184,7 +183,7 @@ pub(super) fn mirrored(name: &str, uid: &str, endpoints: &Endpoints) -> Desired 
 /// Ports in a canonical order, for comparison.
 pub(super) fn sorted_ports(ports: &[Port]) -> Vec<Port> {
     let mut ports = ports.to_vec();
-    ports.compact_sort();
+    ports.sort();
     ports
 }
 

@@ -37,7 +37,6 @@ use desired::Desired;
 use index::LabelIndex;
 use model::{Distribution, Endpoints, Family, Labels, Pod, Service, ServiceSlice, Slice};
 use plan::{Observed, Plan};
-use svcnet_sort::CompactSort as _;
 use topology::{HintsDisabledReason, NodeZone, ZoneCapacity};
 
 pub(crate) enum Event {
@@ -229,7 +228,7 @@ impl EndpointsController {
             .map(|(_, pod)| pod)
             .filter(|pod| service.selects(&pod.labels))
             .collect();
-        pods.compact_sort_by(|a, b| a.target.name.cmp(&b.target.name));
+        pods.sort_by(|a, b| a.target.name.cmp(&b.target.name));
 
         desired::selected(
             service,

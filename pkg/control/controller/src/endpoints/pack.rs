@@ -7,8 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use svcnet_sort::CompactSort as _;
-
 use super::model::{Endpoint, EndpointId};
 
 pub(super) const SLICE_MAX: usize = 100;
@@ -56,7 +54,7 @@ pub(super) fn pack<'a>(
 
     packing
         .update
-        .compact_sort_by_key(|(_, endpoints)| std::cmp::Reverse(endpoints.len()));
+        .sort_by_key(|(_, endpoints)| std::cmp::Reverse(endpoints.len()));
     for (_, endpoints) in &mut packing.update {
         let count = SLICE_MAX.saturating_sub(endpoints.len()).min(remaining.len());
         endpoints.extend(remaining.drain(..count));

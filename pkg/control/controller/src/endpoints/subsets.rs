@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use svcnet_sort::CompactSort as _;
-
 use super::model::{Address, Port, Subset};
 
 /// Maximum number of addresses in one Endpoints object. EndpointSlices list all of them.
@@ -62,7 +60,7 @@ pub(super) fn repack(entries: impl IntoIterator<Item = SubsetEntry>) -> Vec<Subs
         subsets.push(subset);
     }
 
-    subsets.compact_sort_by(|a, b| a.ports.cmp(&b.ports));
+    subsets.sort_by(|a, b| a.ports.cmp(&b.ports));
     subsets
 }
 

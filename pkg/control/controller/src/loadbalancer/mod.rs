@@ -44,7 +44,6 @@ use pool::Requester;
 pub use pool_warnings::{ObjectWarning, PoolWarning, object_warnings};
 use pools::{PoolSet, ReportedObject, Warning, WarningReason};
 use service::{LbService, Record, Request};
-use svcnet_sort::CompactSort as _;
 use svcnet_text::terminal::printable;
 use upgrade::OldRequests;
 pub(crate) use usage::UsageController;
@@ -220,7 +219,7 @@ impl LoadBalancerController {
             .iter()
             .filter(|(key, service)| !before.current(key, service).is_empty())
             .collect();
-        services.compact_sort_by_key(|(key, service)| (service.created, *key));
+        services.sort_by_key(|(key, service)| (service.created, *key));
 
         for (key, service) in services {
             let current_addresses = before.current(key, service);
@@ -453,7 +452,7 @@ impl Controller for LoadBalancerController {
                 Some((service.created, key))
             })
             .collect();
-        waiting.compact_sort();
+        waiting.sort();
 
         for (_, key) in waiting {
             mark(key.clone());

@@ -11,7 +11,6 @@ use svcnet_model::metallb::{Conflict, NamespaceEffect, SpecialRange};
 use svcnet_model::types::{Family, ObjectKey};
 use svcnet_model::wellknown::NAMESPACE_METALLB;
 use svcnet_runtime::Index;
-use svcnet_sort::CompactSort as _;
 
 use super::configuration::Validated;
 use super::pool::{Pool, Requester};
@@ -95,7 +94,7 @@ impl PoolSet {
             }
         }
 
-        pools.compact_sort_by(|a, b| a.rank.cmp(&b.rank));
+        pools.sort_by(|a, b| a.rank.cmp(&b.rank));
         for pool in pools {
             let key = ObjectKey::new(pool.rank.namespace(), pool.rank.name());
             set.add(pool, ReportedObject::Pool(key));
@@ -109,7 +108,7 @@ impl PoolSet {
         }
 
         // Other messages quote the first warning, and must not depend on the order of the objects.
-        set.warnings.compact_sort_by(|a, b| a.message.cmp(&b.message));
+        set.warnings.sort_by(|a, b| a.message.cmp(&b.message));
         set
     }
 
@@ -303,7 +302,7 @@ impl PoolSet {
             .filter(|entry| entry.disabled_reason.is_none())
             .filter_map(|entry| Some((entry.pool.priority(requester)?, &entry.pool)))
             .collect();
-        found.compact_sort_by_key(|(priority, pool)| (*priority, pool.name()));
+        found.sort_by_key(|(priority, pool)| (*priority, pool.name()));
 
         let (restricted, unrestricted) = found
             .into_iter()

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use kube::core::ApiResource;
 use kube::core::discovery::v2::{APIGroupDiscovery, APIResourceDiscovery};
 use kube::core::discovery::verbs;
-use svcnet_sort::CompactSort as _;
 
 #[derive(Debug, Default)]
 pub(super) struct Discovery {
@@ -25,7 +24,7 @@ impl Discovery {
         // Pods are deleted first, and Events last, because deleting other objects may create Events.
         discovery
             .kinds
-            .compact_sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
+            .sort_by_key(|kind| (!is_pod(kind), kind.kind == "Event"));
         discovery
     }
 

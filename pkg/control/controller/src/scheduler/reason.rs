@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum UnschedulableReason {
@@ -102,7 +101,7 @@ impl fmt::Display for UnschedulableReason {
                     .iter()
                     .map(|(unfit_reason, count)| format!("{count} {unfit_reason}"))
                     .collect();
-                reasons.compact_sort();
+                reasons.sort();
                 write!(f, "0/{nodes} nodes are available: {}.", reasons.join(", "))
             }
             Self::ProvisioningFailed(claim) => write!(

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use svcnet_sort::CompactSort as _;
 
 use super::desired::{Consumer, CsiVolume, NodeState, Requirement, Site};
 use crate::kind::Key;
@@ -55,7 +54,7 @@ pub(super) fn plan(volume: &CsiVolume<'_>, record: &Record, now: Timestamp) -> O
 
     // Of the nodes that wait for a volume, the one with the oldest pod gets it.
     let mut sites: Vec<(&String, &Site<'_>)> = volume.sites.iter().collect();
-    sites.compact_sort_by_key(|(_, site)| {
+    sites.sort_by_key(|(_, site)| {
         site.consumers
             .iter()
             .map(|consumer| consumer.pod.meta.created)

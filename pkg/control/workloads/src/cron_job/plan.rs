@@ -7,7 +7,6 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::json;
 use svcnet_model::types::{CronSchedule, ObjectKey};
-use svcnet_sort::CompactSort as _;
 
 use crate::kind::{Kind, api_version};
 use crate::object::cron_job::{ConcurrencyPolicy, CronJob, Reference, Status};
@@ -121,9 +120,7 @@ fn prune_history(cron: &CronJob, jobs: &[&Job], outcome: &mut Outcome) {
             .filter(|job| job.result().is_some() && job.has_succeeded() == succeeded)
             .filter(|job| !job.meta.is_terminating)
             .collect();
-        finished.compact_sort_by_key(|job| {
-            Reverse((job.started_at().unwrap_or(Timestamp::MAX), &job.meta.key.name))
-        });
+        finished.sort_by_key(|job| Reverse((job.started_at().unwrap_or(Timestamp::MAX), &job.meta.key.name)));
 
         for job in finished.into_iter().skip(limit) {
             delete(job, outcome);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde_json::json;
-use svcnet_sort::CompactSort as _;
 
 use super::nodes::{NodeConstraints, Placement, bind};
 use crate::hash::name_hash;
@@ -143,7 +142,7 @@ impl<'a> Rollout<'a> {
         for on_node in by_node.values_mut() {
             on_node
                 .pods
-                .compact_sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.key.name));
+                .sort_by_key(|pod| (pod.node.is_empty(), pod.meta.created, &pod.meta.key.name));
         }
 
         by_node

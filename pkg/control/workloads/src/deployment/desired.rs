@@ -3,8 +3,6 @@
 //!
 //! Each number may be close to 2^31, so sums and differences have 64 bits.
 
-use svcnet_sort::CompactSort as _;
-
 use crate::object::count::{RolloutLimits, Rounding, saturate};
 use crate::object::deployment::Spec;
 
@@ -110,7 +108,7 @@ pub(super) fn scale_proportionally(spec: &Spec, sizes: &[Size], pods: i32) -> Ve
     // Largest first. On a tie, the newest is scaled up first and the oldest is scaled down first.
     let mut scaled = replicas(sizes);
     let mut order: Vec<usize> = (0..sizes.len()).collect();
-    order.compact_sort_by_key(|index| {
+    order.sort_by_key(|index| {
         let age = if change > 0 { sizes.len() - index } else { *index };
         (-scaled[*index], age)
     });

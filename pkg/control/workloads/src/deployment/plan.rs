@@ -6,7 +6,6 @@ use jiff::Timestamp;
 use serde_json::json;
 use svcnet_model::read::workload::set_match_label;
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 use super::annotations::{self, REVISION, desired_replicas, max_replicas, revision};
 use super::desired::{self, Size};
@@ -31,7 +30,7 @@ pub(super) struct Sets<'a> {
 
 impl<'a> Sets<'a> {
     fn of(deployment: &Deployment, mut sets: Vec<&'a ReplicaSet>) -> Self {
-        sets.compact_sort_by_key(|set| (set.meta.created, &set.meta.key.name));
+        sets.sort_by_key(|set| (set.meta.created, &set.meta.key.name));
         let new = sets
             .iter()
             .position(|set| has_template_of(set, deployment))
@@ -51,7 +50,7 @@ impl<'a> Sets<'a> {
     /// The ReplicaSets that should have pods, newest last.
     fn active(&self) -> Vec<&'a ReplicaSet> {
         let mut active: Vec<_> = self.all().filter(|set| set.spec.replicas > 0).collect();
-        active.compact_sort_by_key(|set| (set.meta.created, &set.meta.key.name));
+        active.sort_by_key(|set| (set.meta.created, &set.meta.key.name));
         active
     }
 }
@@ -343,7 +342,7 @@ fn prune_history(deployment: &Deployment, sets: &Sets<'_>, outcome: &mut Outcome
     };
 
     let mut old: Vec<_> = sets.old.iter().filter(|set| !set.meta.is_terminating).collect();
-    old.compact_sort_by_key(|set| Reverse((revision(set), set.meta.created)));
+    old.sort_by_key(|set| Reverse((revision(set), set.meta.created)));
 
     for set in old.into_iter().skip(limit) {
         let is_empty = set.spec.replicas == 0 && set.status.replicas == 0;

@@ -7,7 +7,6 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 use super::backoff;
 use super::pod_counts::{PodCounts, Stage};
@@ -279,7 +278,7 @@ fn manage_pods(
 ) {
     let spec = &job.spec;
     let mut active: Vec<&PodView> = pods.iter().copied().filter(|pod| pod.is_active()).collect();
-    active.compact_sort_by_key(|pod| Reverse(progress(pod)));
+    active.sort_by_key(|pod| Reverse(progress(pod)));
     let count = count::from_len(active.len());
     let desired = match spec.completions {
         _ if spec.suspend => 0,

@@ -5,7 +5,6 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::HashMap;
 
 use jiff::Timestamp;
-use svcnet_sort::CompactSort as _;
 
 use crate::object::pod::PodView;
 
@@ -22,7 +21,7 @@ pub(super) fn pods_to_delete<'a>(
     }
 
     if count < pods.len() {
-        pods.compact_sort_by(|a, b| order(a, b, &on_node, now));
+        pods.sort_by(|a, b| order(a, b, &on_node, now));
         pods.truncate(count);
     }
     pods

@@ -9,7 +9,6 @@ mod rules;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
-use svcnet_sort::CompactSort as _;
 use svcnet_why::Cluster;
 
 use self::pods::PodCauses;
@@ -51,7 +50,7 @@ pub(crate) fn group(findings: &mut Vec<Finding>, cluster: &Cluster, local_server
     }
 
     let mut ordered: Vec<_> = findings.drain(..).enumerate().collect();
-    ordered.compact_sort_by_key(|(index, _)| (roots[*index], *index != roots[*index], *index));
+    ordered.sort_by_key(|(index, _)| (roots[*index], *index != roots[*index], *index));
     findings.extend(ordered.into_iter().map(|(_, finding)| finding));
 }
 

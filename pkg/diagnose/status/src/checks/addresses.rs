@@ -15,7 +15,6 @@ use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, service};
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{CONDITION_POD_NETWORK, NAMESPACE_METALLB, component};
-use svcnet_sort::CompactSort as _;
 use svcnet_why::Cluster;
 use svcnet_why::findings::node_address_remedy;
 use svcnet_why::gather::Objects;
@@ -281,7 +280,7 @@ fn check_address(
     }
 
     // The elected node's reason comes first.
-    reasons.compact_sort_by_key(|(_, why)| why.is_one_of(NOT_ELECTED));
+    reasons.sort_by_key(|(_, why)| why.is_one_of(NOT_ELECTED));
     let reasons = abbreviated_list(reasons.iter().map(|(node, why)| format!("{node} ({})", why.text)));
     let predicate = format!("has the address {address}, but no node announces it: {reasons}");
     Some(Finding::of_service(Id::AddressUnanswered, key, &predicate).remedy(Id::AddressUnanswered.remedy()))

@@ -20,7 +20,6 @@ use svcnet_netlink::{Rtnl, listeners};
 use svcnet_overlay::OverlayStatus;
 use svcnet_proxy::inspect::Facts;
 use svcnet_runtime::{Context, reported};
-use svcnet_sort::CompactSort as _;
 use svcnet_why::underlay::Overlap;
 
 /// Takes a [`HostQuery`], and returns a [`HostInspection`].
@@ -137,7 +136,7 @@ pub fn serve_host_inspection(routes: &Routes, ctx: &Context, cluster_cidrs: Vec<
 
         // A restarted sandbox may leave an older lease behind, which the newest one replaces.
         let mut leases = svcnet_cni::ipam::leases_of(&data_dir);
-        leases.compact_sort_by_key(|lease| lease.serial);
+        leases.sort_by_key(|lease| lease.serial);
         inspection.pods = pods(&leases, &query.pods);
 
         // Without the overlay, another program routes the pods' packets.

@@ -6,7 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde_json::json;
 use svcnet_proxy::Protocol;
-use svcnet_sort::CompactSort as _;
 
 use super::{Evaluator, not_programmed};
 use crate::check::{Check, Stage};
@@ -216,7 +215,7 @@ impl Evaluator<'_> {
             }
         }
 
-        translated.compact_sort();
+        translated.sort();
         translated.dedup();
 
         let server = if connection.endpoints.len() == 1 {

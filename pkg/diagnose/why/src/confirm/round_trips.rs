@@ -2,8 +2,6 @@
 
 use std::net::IpAddr;
 
-use svcnet_sort::CompactSort as _;
-
 use super::faults::port_closed;
 use super::{Evaluator, is_broken};
 use crate::check::{Check, Evidence, Stage};
@@ -353,7 +351,7 @@ impl<'a> Evaluator<'a> {
         }
 
         let mut addresses: Vec<IpAddr> = sources.iter().map(|source| source.received).collect();
-        addresses.compact_sort();
+        addresses.sort();
         addresses.dedup();
 
         let listed: Vec<String> = addresses.iter().map(ToString::to_string).collect();

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
-use svcnet_sort::CompactSort as _;
 
 use crate::observations::DnsAnswer;
 use crate::trace::DnsExpected;
@@ -40,7 +39,7 @@ pub fn resolve(server: IpAddr, expected: &DnsExpected) -> DnsAnswer {
     }
 
     // Servers rotate addresses, so sort them in the expected order.
-    found.compact_sort_by_key(|ip| expected.addresses.iter().position(|address| address == ip));
+    found.sort_by_key(|ip| expected.addresses.iter().position(|address| address == ip));
     DnsAnswer::Answered(found)
 }
 

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use svcnet_model::read::volume::Claim;
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::{ResourceName, WholeObject};
-use svcnet_sort::CompactSort as _;
 
 use super::loader::Kind;
 use super::{custom_workloads, kinds};
@@ -79,7 +78,7 @@ pub(super) async fn read_with(client: &kube::Client, cluster: &mut Cluster, extr
 
     cluster.claims = claims.map(|claims| claims.iter().map(claim_phase).collect());
     cluster.events = events.unwrap_or_default();
-    cluster.events.compact_sort_by_key(|event| {
+    cluster.events.sort_by_key(|event| {
         let last = event.last_timestamp.as_ref().map(|time| time.0);
         std::cmp::Reverse(last.or(event.event_time.as_ref().map(|time| time.0)))
     });

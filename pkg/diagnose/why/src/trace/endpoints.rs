@@ -11,7 +11,6 @@ use svcnet_model::read::service::{self, ServicePort};
 use svcnet_model::read::{node, pod};
 use svcnet_netlink::nft::Family;
 use svcnet_proxy::{Action, Frontend, FrontendKey, Scheduler, inspect};
-use svcnet_sort::CompactSort as _;
 
 use super::service::{NamedPort, TargetAddress, port_of, requested_port};
 use super::{ConnectionPath, DnsExpected, Origin, TraceError, TraceResult, Tracer};
@@ -301,7 +300,7 @@ impl Tracer<'_> {
                     .filter_map(|target| target.node)
                     .map(str::to_string)
                     .collect();
-                nodes.compact_sort();
+                nodes.sort();
                 nodes.dedup();
 
                 let policy = if frontend.inside {
@@ -432,7 +431,7 @@ impl Tracer<'_> {
 
         let found = headless_endpoints(self.cluster, service);
         let mut addresses: Vec<IpAddr> = found.iter().map(|endpoint| endpoint.ip).collect();
-        addresses.compact_sort();
+        addresses.sort();
         addresses.dedup();
 
         let resolves_to = match addresses.len() {
@@ -510,7 +509,7 @@ impl Tracer<'_> {
                     format!("{number}/{protocol} (the pods' own port, without translation)")
                 })
                 .collect();
-            ports.compact_sort();
+            ports.sort();
             ports.dedup();
 
             let reason = diagnose::no_headless_port(service, &requested_port(target), &ports);
@@ -581,7 +580,7 @@ fn resolve_endpoints(
     });
 
     let mut endpoints: Vec<Endpoint> = named.collect();
-    endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
+    endpoints.sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
     endpoints
 }
 

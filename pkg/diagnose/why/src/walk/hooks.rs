@@ -13,7 +13,6 @@ use svcnet_netlink::nft::{
     self, ActiveTable, BaseChain, Decision, NfFamily, ObservedRule, PRIORITY_DSTNAT, PRIORITY_SRCNAT, Socket,
     Table,
 };
-use svcnet_sort::CompactSort as _;
 
 use super::host::WalkError;
 use super::machine::{Interpreter, Outcome};
@@ -204,7 +203,7 @@ impl<'a> Netfilter<'a> {
             .flat_map(|table| table.base_chains.iter().map(move |chain| (table, chain)))
             .filter(|(table, chain)| is_on_hook(table, chain, hook, skb))
             .collect();
-        chains.compact_sort_by_key(|(_, chain)| chain.priority);
+        chains.sort_by_key(|(_, chain)| chain.priority);
         let (nat, filters): (Vec<_>, Vec<_>) = chains
             .into_iter()
             .partition(|(_, chain)| ChainType::of(chain) == ChainType::Nat);
@@ -224,7 +223,7 @@ impl<'a> Netfilter<'a> {
             _ => {}
         }
 
-        stages.compact_sort_by_key(|(priority, _)| *priority);
+        stages.sort_by_key(|(priority, _)| *priority);
 
         for (_, stage) in stages {
             match stage {

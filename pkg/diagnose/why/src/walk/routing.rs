@@ -8,7 +8,6 @@ use svcnet_netlink::fib::{Decision, Flow, Kind, Lookup, NextHop, ReversePathFilt
 use svcnet_netlink::link::Link;
 use svcnet_netlink::route::{PROTOCOL_KERNEL, PROTOCOL_SVCNET, RouteFilter};
 use svcnet_netlink::{Rtnl, rt};
-use svcnet_sort::CompactSort as _;
 
 use super::hooks::Skb;
 use super::host::WalkError;
@@ -82,7 +81,7 @@ impl Routing {
         if announced_links.is_empty() {
             // With reverse path filtering, the kernel answers ARP requests only on the link towards their
             // sender.
-            found.compact_sort_by_key(|link| Some(link.index) != return_route);
+            found.sort_by_key(|link| Some(link.index) != return_route);
             found.truncate(1);
         } else if found.is_empty() {
             found = links.into_iter().cloned().collect();

@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use svcnet_sort::CompactSort as _;
-
 use super::reference::Reference;
 use super::stand_in::Flags;
 use super::{ContainerContext, ImageRequest, PATH, SKIP, SVCNET};
@@ -418,7 +416,7 @@ fn optional_ports(
     let mut ports: Vec<u16> = in_flags.chain(probe_ports.iter().copied()).collect();
 
     ports.retain(|port| *port != 0 && !known.contains(port) && !sibling_ports.contains(port));
-    ports.compact_sort();
+    ports.sort();
     ports.dedup();
     ports
 }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use svcnet_files::READABLE;
 use svcnet_files::search_path;
-use svcnet_sort::CompactSort as _;
 
 use super::reference::{InvalidReference, Reference};
 use super::{ImageProgram, ImageRequest, PATH};
@@ -159,7 +158,7 @@ impl CustomImage {
         );
 
         let mut mounted_paths: Vec<PathBuf> = files.into_iter().filter_map(path_to_mount).collect();
-        mounted_paths.compact_sort();
+        mounted_paths.sort();
         mounted_paths.dedup();
 
         Ok(Self::new(

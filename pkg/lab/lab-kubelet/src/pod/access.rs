@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::Stream;
 use serde_json::{Value, json};
 use svcnet_netlink::netns::NetNs;
-use svcnet_sort::CompactSort as _;
 use svcnet_sync::RwLock;
 use tokio::net::TcpStream;
 
@@ -61,7 +60,7 @@ impl Pods {
                 is_named && uid.is_none_or(|uid| view.uid == uid)
             })
             .collect();
-        matching.compact_sort_by_key(|entry| entry.latest().view.deletion.is_some());
+        matching.sort_by_key(|entry| entry.latest().view.deletion.is_some());
 
         matching.into_iter().next().ok_or_else(|| {
             AccessError::NotFound(format!("pod \"{name}_{namespace}\" does not exist on this node"))

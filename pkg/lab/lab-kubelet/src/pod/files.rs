@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use serde::de::DeserializeOwned;
-use svcnet_sort::CompactSort as _;
 
 const DIRECTORY: &str = "kubelet";
 /// The number of previous runs whose logs are kept.
@@ -95,7 +94,7 @@ impl PodFiles {
             .flatten()
             .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".log")?.parse().ok())
             .collect();
-        attempts.compact_sort_by(|one, other| other.cmp(one));
+        attempts.sort_by(|one, other| other.cmp(one));
         attempts
     }
 

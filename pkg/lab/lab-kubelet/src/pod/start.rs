@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use svcnet_runtime::resolv_conf::ResolvConf;
-use svcnet_sort::CompactSort as _;
 
 use super::environment::{Resource, expand, variables};
 use super::error::PodError;
@@ -343,7 +342,7 @@ impl Executor {
         let mut sources = Vec::new();
         let mut volumes: Vec<&VolumeMount> = container.volume_mounts.iter().collect();
         // Mount parents first, because volumes may be nested.
-        volumes.compact_sort_by_key(|mount| Path::new(&mount.mount_path).components().count());
+        volumes.sort_by_key(|mount| Path::new(&mount.mount_path).components().count());
         for mount in volumes {
             let source = self.open_volume(mount, env)?;
             let to = PathBuf::from(&mount.mount_path);

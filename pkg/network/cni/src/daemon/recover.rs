@@ -22,7 +22,6 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::lenient::Lenient as _;
 use svcnet_runtime::reason;
-use svcnet_sort::CompactSort as _;
 
 use super::serve::Server;
 use crate::ipam::{Lease, RECOVERED};
@@ -154,7 +153,7 @@ impl Server {
             // The first address is the pod's primary one.
             let order = pod::addresses(owner);
             let mac = lease.runtime.mac.or(lease.addresses.first().copied().map(mac_of));
-            lease.addresses.compact_sort_by_key(|address| {
+            lease.addresses.sort_by_key(|address| {
                 order
                     .iter()
                     .position(|other| other == address)
@@ -243,7 +242,7 @@ fn pod_addresses(observed: &[IpNet], mac: Option<MacAddr>, networks: &[IpNet]) -
             .peekable();
         of_family.peek().is_none() || of_family.any(|net| net.contains(address))
     });
-    addresses.compact_sort_by_key(|address| (Some(mac_of(*address)) != mac, address.is_ipv6()));
+    addresses.sort_by_key(|address| (Some(mac_of(*address)) != mac, address.is_ipv6()));
     addresses
 }
 

@@ -23,7 +23,6 @@ use std::net::IpAddr;
 use svcnet_model::types::Protocol;
 use svcnet_netlink::nft::Family;
 use svcnet_ports::Port;
-use svcnet_sort::CompactSort as _;
 
 use crate::ipam::{AddressRequest, Lease};
 use crate::protocol::{HostIp, PortMapping};
@@ -53,7 +52,7 @@ pub type Desired = BTreeMap<Family, Ports>;
 /// allows that only for a pod that replaces its previous sandbox.
 pub fn desired<'a>(leases: impl Iterator<Item = &'a Lease>) -> Desired {
     let mut leases: Vec<&Lease> = leases.filter(|l| !l.runtime.port_mappings.is_empty()).collect();
-    leases.compact_sort_by_key(|l| l.serial);
+    leases.sort_by_key(|l| l.serial);
 
     let mut desired = Desired::new();
     for lease in leases {

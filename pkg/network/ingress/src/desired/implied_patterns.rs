@@ -4,7 +4,6 @@
 use std::collections::{BTreeSet, HashSet};
 
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 use super::problem::{Problem, format_rule};
 use super::{Builder, Desired};
@@ -41,7 +40,7 @@ impl Builder<'_> {
         }
 
         // The order of the hosts is random.
-        problems.compact_sort_by_key(|(_, problem)| problem.to_string());
+        problems.sort_by_key(|(_, problem)| problem.to_string());
         for (key, problem) in problems {
             self.report(&key, problem);
         }

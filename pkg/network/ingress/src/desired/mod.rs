@@ -17,7 +17,6 @@ use anyhow::{Context as _, bail};
 use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
-use svcnet_sort::CompactSort as _;
 
 use crate::desired::problem::Problem;
 use crate::gateway;
@@ -129,7 +128,7 @@ fn served_ingresses<'v>(
     let mut served: Vec<_> = ingresses
         .filter(|(_, ingress)| view.serves_at(entrance, &ingress.class))
         .collect();
-    served.compact_sort_by_key(|(key, ingress)| (ingress.created, *key));
+    served.sort_by_key(|(key, ingress)| (ingress.created, *key));
     served
 }
 
@@ -492,8 +491,7 @@ impl<'v> Builder<'v> {
     /// Completes the hosts, then adds their aliases.
     fn add_names(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
         for (name, mut host) in std::mem::take(&mut self.hosts) {
-            host.routes
-                .compact_sort_by(|a, b| a.precedence().cmp(&b.precedence()));
+            host.routes.sort_by(|a, b| a.precedence().cmp(&b.precedence()));
             self.names.insert(name, Name::Serves(host));
         }
 

@@ -9,7 +9,6 @@ use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::gateway::Reference;
 use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
-use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, Attempt, GatewayListener, attach_with_claims};
 use super::challenge_port::CHALLENGE_PORT;
@@ -99,7 +98,7 @@ pub(crate) fn add(
     add_listeners(&attached, &retained, &gateway_ports, &mut ports, table);
 
     let mut parents: Vec<&Attempt<'_>> = attached.parents.iter().collect();
-    parents.compact_sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
+    parents.sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
     for attempt in parents {
         for binding in attempt.outcome.iter().flatten() {
             let Some(gateway_listener) = attached.listeners.get(binding.listener) else {
@@ -195,7 +194,7 @@ fn install_ports(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table)
         .flat_map(|port| port.routes.by_hostname.values_mut())
     {
         // The sort is stable, so ties stay ordered by age and then by rule.
-        routes.compact_sort_by_key(precedence);
+        routes.sort_by_key(precedence);
     }
 
     let mut shared = ports.remove(&EntryPoint::Ingress).unwrap_or_default();
@@ -237,7 +236,7 @@ fn add_certificates(
     }
 
     let mut certificates: Vec<_> = gateway_listener.certificates.usable.iter().collect();
-    certificates.compact_sort_by_key(|certificate| !certificate.covers(hostname));
+    certificates.sort_by_key(|certificate| !certificate.covers(hostname));
     for certificate in certificates {
         for name in certificate.names.iter().map(String::as_str).chain([hostname]) {
             if covers(hostname, name) && !shadowing.is_foreign(name) {

@@ -13,7 +13,6 @@ use std::ops::Range;
 use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::ingress_names::entrance_service;
 use svcnet_model::types::{ObjectKey, Protocol as Transport};
-use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, GatewayListener};
 use super::challenge_port::{self, CHALLENGE_PORT};
@@ -175,7 +174,7 @@ fn assign<'v>(
         .own_gateways()
         .map(|(key, gateway)| (!shares_address(view, key, gateway), gateway.created, key))
         .collect();
-    gateways.compact_sort();
+    gateways.sort();
 
     // The owner of a Gateway can edit its Service, and must not receive the traffic of an entrance.
     let mut targets = entrance_ports(view);

@@ -12,7 +12,6 @@ use svcnet_model::wellknown::{
     ANNOTATION_PORT_WEIGHTS_PREFIX, ANNOTATION_WEIGHTS, LABEL_MANAGED_BY, LABEL_SERVICE_NAME,
 };
 use svcnet_runtime::Index;
-use svcnet_sort::CompactSort as _;
 
 use super::attach::{Attachments, attach};
 use super::challenge_port::{self, CHALLENGE_PORT};
@@ -107,7 +106,7 @@ pub(crate) fn objects_avoiding(
     let attached = attach(view);
 
     let mut gateways: Vec<_> = view.gateway.own_gateways().collect();
-    gateways.compact_sort_by_key(|(key, gateway)| (gateway.created, *key));
+    gateways.sort_by_key(|(key, gateway)| (gateway.created, *key));
     gateways.retain(|(key, gateway)| !keeps_shared_address(view, key, gateway, shared));
 
     let assigned: HashSet<u16> = gateways

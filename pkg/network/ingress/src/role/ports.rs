@@ -11,7 +11,6 @@ use svcnet_model::types::Protocol;
 use svcnet_netlink::listening_process::listening_processes;
 use svcnet_ports::{Claim, Port};
 use svcnet_runtime::SyncError;
-use svcnet_sort::CompactSort as _;
 
 use crate::dataplane::entrance::Entrance;
 use crate::dataplane::{ListenError, Listener, Server};
@@ -187,7 +186,7 @@ impl Ports {
                 &entrance_service(&port.entrance).name,
             ));
         }
-        entries.compact_sort();
+        entries.sort();
         entries
     }
 
@@ -205,7 +204,7 @@ impl Ports {
     /// The open ports of Gateways.
     pub(crate) fn gateway_ports(&self) -> Vec<u16> {
         let mut ports: Vec<u16> = self.gateways.keys().copied().collect();
-        ports.compact_sort();
+        ports.sort();
         ports
     }
 

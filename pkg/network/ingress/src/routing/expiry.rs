@@ -2,7 +2,6 @@
 //! them.
 
 use jiff::Timestamp;
-use svcnet_sort::CompactSort as _;
 
 use crate::routing::certificate::Certificate;
 use crate::routing::table::Table;
@@ -28,7 +27,7 @@ pub(crate) fn expiry_problems(table: &Table, now: Timestamp) -> Vec<String> {
         .values()
         .filter_map(|certificate| expiry_problem(certificate, now))
         .collect();
-    problems.compact_sort();
+    problems.sort();
     problems.dedup();
     problems
 }

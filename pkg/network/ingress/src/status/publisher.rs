@@ -18,7 +18,6 @@ use svcnet_model::wellknown::{LEASE_INGRESS, NAMESPACE_SYSTEM};
 use svcnet_runtime::events::{Notices, Recorder, reference};
 use svcnet_runtime::{Component, Context, Health, Scope, leader, lenient};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, await_or_pending, reconcile};
-use svcnet_sort::CompactSort as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -88,7 +87,7 @@ impl Publisher {
                 built_in.push(BuiltIn::Service);
             }
         }
-        built_in.compact_sort();
+        built_in.sort();
 
         Self {
             watches: Watches::subscribe(context, false),

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 use crate::routing::blocked_addresses::blocked_literal;
 use crate::routing::table::{Backend, Endpoints, Unavailable};
@@ -119,7 +118,7 @@ impl<'v> Backends<'v> {
             return Err(Unavailable::NoEndpoint);
         }
 
-        usable.compact_sort();
+        usable.sort();
         usable.dedup();
         Ok(Endpoints::Addresses(usable))
     }

@@ -13,7 +13,6 @@ use svcnet_model::wellknown::{ANNOTATION_INGRESS_PORTS, LABEL_EXCLUDE_LB};
 use svcnet_ports::{Claim, Entry, Families, Holder, Ledger, Reach, Refusal, Role};
 use svcnet_runtime::events::reference;
 use svcnet_runtime::{Change, Index};
-use svcnet_sort::CompactSort as _;
 
 use crate::plan::annotation;
 
@@ -163,9 +162,9 @@ impl View {
 
         // Services that already hold ports have priority within the limit. Of those that remain, the oldest
         // claims first.
-        requests.compact_sort_by_key(|candidate| (candidate.held.is_empty(), candidate.request.created));
+        requests.sort_by_key(|candidate| (candidate.held.is_empty(), candidate.request.created));
         requests.truncate(SERVICES_MAX);
-        requests.compact_sort_by_key(|candidate| (candidate.request.created, candidate.name.clone()));
+        requests.sort_by_key(|candidate| (candidate.request.created, candidate.name.clone()));
 
         let mut count: usize = requests.iter().map(|candidate| candidate.held.len()).sum();
         let mut node_ports: usize = requests

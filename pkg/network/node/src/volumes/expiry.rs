@@ -12,7 +12,6 @@ use anyhow::Context as _;
 use svcnet_runtime::backoff::Backoff;
 use svcnet_runtime::task::spawn_blocking;
 use svcnet_runtime::{reason, ticks};
-use svcnet_sort::CompactSort as _;
 
 use super::host::Host;
 use super::parent::{Parent, is_present};
@@ -125,7 +124,7 @@ impl Pass<'_> {
         }
 
         // Several parents can share a disk. What is partly deleted goes before anything whole.
-        entries.compact_sort_by_key(|(_, entry)| (!entry.is_purging, entry.number));
+        entries.sort_by_key(|(_, entry)| (!entry.is_purging, entry.number));
         for (parent, entry) in entries {
             if (self.must_stop)() {
                 break;

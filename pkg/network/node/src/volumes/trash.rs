@@ -19,7 +19,6 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 use svcnet_files::if_found;
 use svcnet_files::tree::{Proof, Removal, remove_tree};
-use svcnet_sort::CompactSort as _;
 
 use super::description::Description;
 use super::parent::{Parent, TRASH, is_present, read_json, write_json};
@@ -185,7 +184,7 @@ impl Trash {
         for entry in if_found(fs::read_dir(&self.dir))?.into_iter().flatten() {
             names.extend(entry?.file_name().to_str().and_then(parse_file_name));
         }
-        names.compact_sort_by_key(|(number, _)| *number);
+        names.sort_by_key(|(number, _)| *number);
         Ok(names)
     }
 

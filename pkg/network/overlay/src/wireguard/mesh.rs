@@ -21,7 +21,6 @@ use svcnet_netlink::route::{PROTOCOL_SVCNET, Route, RouteFilter};
 use svcnet_netlink::rt::Shared;
 use svcnet_netlink::wireguard::Device;
 use svcnet_runtime::{Change, Context, Index, Scope, resolve};
-use svcnet_sort::CompactSort as _;
 use svcnet_wireguard::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -532,7 +531,7 @@ async fn resolve_all(hosts: Vec<String>, addresses: watch::Sender<Vec<IpAddr>>) 
         }
 
         let mut all: Vec<IpAddr> = known.values().flatten().copied().collect();
-        all.compact_sort();
+        all.sort();
         addresses.send_if_modified(|current| {
             let has_changed = *current != all;
             *current = all;

@@ -14,7 +14,6 @@ use svcnet_model::wellknown::{ANNOTATION_ROLES, ROLE_SERVER};
 use svcnet_model::wireguard::{
     ANNOTATION_REPLACE_KEY, Announcement, PublicKey, Relay, VpnClient, annotation,
 };
-use svcnet_sort::CompactSort as _;
 
 use super::Settings;
 use super::addresses::AddressKind;
@@ -153,7 +152,7 @@ impl Cluster {
     /// Builds the view. The members must have only the pod CIDRs that this node routes to them.
     pub(super) fn new(host: Host, own: Member, peers: BTreeMap<String, Member>) -> Self {
         let mut all: Vec<(&String, &Member)> = peers.iter().chain([(&host.name, &own)]).collect();
-        all.compact_sort_by_key(|(name, member)| (member.created, *name));
+        all.sort_by_key(|(name, member)| (member.created, *name));
 
         let mut key_holders = HashMap::new();
         let mut seen = BTreeSet::new();

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use svcnet_model::domain_policy::ResolvedName;
 use svcnet_runtime::ops::shrink::Shrink as _;
-use svcnet_sort::CompactSort as _;
 
 use super::{Client, Clients};
 use crate::desired::Name;
@@ -87,8 +86,7 @@ impl Grants {
         if count > GRANTS_PER_POD_MAX && !changes.granted.is_empty() {
             let mut others: Vec<(&Key, &Grant)> =
                 grants.iter().filter(|(key, _)| !keys.contains(*key)).collect();
-            others
-                .compact_sort_by_key(|(_, grant)| (grant.expires > now, grant.last_resolved, grant.expires));
+            others.sort_by_key(|(_, grant)| (grant.expires > now, grant.last_resolved, grant.expires));
 
             // Revoking an eighth at once spares the next lookups this sort.
             let excess = count - GRANTS_PER_POD_MAX + GRANTS_PER_POD_MAX / 8;

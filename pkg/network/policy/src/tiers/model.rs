@@ -13,7 +13,6 @@ use svcnet_model::reserved_addresses;
 use svcnet_model::selector::LabelSelector;
 use svcnet_model::types::{CidrList, PodCidr};
 use svcnet_model::wellknown::{ANNOTATION_INGRESS_PORTS, ANNOTATION_ROLES, component};
-use svcnet_sort::CompactSort as _;
 
 use super::node_ports::{Forwarded, NodePorts, custom_node_ports};
 use crate::model::{Direction, Namespaces, ObjectKey, PodSelector, Rule};
@@ -265,7 +264,7 @@ impl Tiers {
             }
         }
 
-        policies.compact_sort_by_key(|(name, policy)| (policy.priority, *name));
+        policies.sort_by_key(|(name, policy)| (policy.priority, *name));
         policies
     }
 

@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use svcnet_netlink::nft::Family;
-use svcnet_sort::CompactSort as _;
 
 use super::desired::{Listener, TierChain, TierEntry, TierRule};
 use super::ingress_layout::BASE_CHAINS;
@@ -78,7 +77,7 @@ impl TierPlan {
             }
         }
 
-        ops.compact_sort();
+        ops.sort();
         Self { ops }
     }
 }

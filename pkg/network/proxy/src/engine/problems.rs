@@ -2,7 +2,6 @@
 
 use svcnet_netlink::nft::Family;
 use svcnet_runtime::feature::{Problem, ProblemId};
-use svcnet_sort::CompactSort as _;
 
 use super::Engine;
 use crate::scheduler::Scheduler;
@@ -52,7 +51,7 @@ impl Engine {
             }
         }
 
-        problems.compact_sort_by_key(|problem| problem.cause.clone());
+        problems.sort_by_key(|problem| problem.cause.clone());
         problems.extend(self.ignored.values().flatten().cloned());
         problems
     }

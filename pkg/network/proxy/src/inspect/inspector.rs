@@ -10,7 +10,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use svcnet_sort::CompactSort as _;
 use tokio::sync::mpsc;
 
 use super::{Difference, Facts, Kernel};
@@ -84,7 +83,7 @@ impl Inspector {
 
         snapshot
             .frontends
-            .compact_sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
+            .sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
         Ok(snapshot)
     }
 

@@ -19,7 +19,6 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use svcnet_runtime::Change;
-use svcnet_sort::CompactSort as _;
 
 pub use crate::backend::Difference;
 pub use crate::compat::inspect::*;
@@ -82,7 +81,7 @@ pub fn frontends(
     // A sync resolves conflicts between Services that request the same frontend.
     _ = engine.sync();
     let mut frontends: Vec<Frontend> = engine.desired().collect();
-    frontends.compact_sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
+    frontends.sort_by(|a, b| (&a.name, a.key).cmp(&(&b.name, b.key)));
     frontends
 }
 

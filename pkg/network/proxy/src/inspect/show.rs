@@ -13,7 +13,6 @@ use svcnet_model::read::endpoint_slice::{self, Target};
 use svcnet_model::read::pod;
 use svcnet_model::types::Pod;
 use svcnet_netlink::nft::Family;
-use svcnet_sort::CompactSort as _;
 
 use super::Connections;
 use crate::model::{Action, Frontend, FrontendKey};
@@ -224,7 +223,7 @@ fn show_endpoints<'a>(
     }
 
     let mut endpoints: Vec<EndpointSummary> = endpoints.into_values().collect();
-    endpoints.compact_sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
+    endpoints.sort_by(|a, b| (&a.pod, a.at).cmp(&(&b.pod, b.at)));
     endpoints
 }
 

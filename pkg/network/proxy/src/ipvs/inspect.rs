@@ -9,7 +9,6 @@ use svcnet_netlink::ipvs::{
     self as kernel, Connections, Destination, Identity, Info, Operation, Service, Virtual,
 };
 use svcnet_netlink::nft::{Family, Listing};
-use svcnet_sort::CompactSort as _;
 
 use super::desired::{self, ElementKey, Host};
 use super::plan::{Balancer, Elements, Plan};
@@ -200,11 +199,11 @@ pub fn listed() -> Result<Option<ServiceListing>, Error> {
         return Ok(None);
     }
 
-    services.compact_sort_by_key(|service| service.identity);
+    services.sort_by_key(|service| service.identity);
     let mut with_destinations = Vec::new();
     for service in services {
         let mut destinations = socket.destinations(service.identity)?;
-        destinations.compact_sort_by_key(|(destination, _)| destination.at);
+        destinations.sort_by_key(|(destination, _)| destination.at);
         with_destinations.push((service, destinations));
     }
 

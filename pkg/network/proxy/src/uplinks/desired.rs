@@ -10,7 +10,6 @@ use svcnet_netlink::link::{Kind, Link};
 use svcnet_netlink::nft::Family;
 use svcnet_netlink::route::{MAIN, PROTOCOL_KERNEL, PROTOCOL_SVCNET, Route};
 use svcnet_netlink::routing_rule::RoutingRule;
-use svcnet_sort::CompactSort as _;
 
 use crate::model::is_link_local;
 
@@ -76,7 +75,7 @@ pub(super) fn desired(routes: &[(u32, Route)], links: &[Link]) -> Desired {
             .copied()
             .collect();
         // Sort the main table first, and the best route first within each table.
-        routes.compact_sort_by_key(|(table, route)| (*table != MAIN, route.metric, *table));
+        routes.sort_by_key(|(table, route)| (*table != MAIN, route.metric, *table));
 
         let uplinks = uplinks(family, &routes, links);
         if !uplinks.is_empty() {

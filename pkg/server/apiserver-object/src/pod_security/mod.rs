@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use svcnet_api::{Fields as _, Kind};
-use svcnet_sort::CompactSort as _;
 
 use self::pod::{Pod, Violation};
 use self::policy::Level;
@@ -159,7 +158,7 @@ impl Survey {
             });
         }
 
-        lines.compact_sort();
+        lines.sort();
         warnings.extend(lines);
         warnings
     }

@@ -11,7 +11,6 @@ mod data_source;
 pub(crate) mod volume;
 
 use serde_json::{Map, Value};
-use svcnet_sort::CompactSort as _;
 
 use crate::columns::{column, wide};
 use crate::field::FieldError;
@@ -58,7 +57,7 @@ fn short_access_modes(modes: &[Value]) -> String {
 
 fn validate_access_modes(modes: &Field<'_>) -> Vec<FieldError> {
     let mut known = ACCESS_MODES.map(|(mode, _)| mode);
-    known.compact_sort();
+    known.sort();
 
     // Errors are reported at the path of the list.
     let mut errors: Vec<FieldError> = modes

@@ -1,7 +1,6 @@
 //! PersistentVolume.
 
 use serde_json::{Value, json};
-use svcnet_sort::CompactSort as _;
 
 use super::{
     ATTRIBUTES_CLASS, VOLUME_MODE, csi, is_equivalent, is_zero, short_access_modes, validate_access_modes,
@@ -140,7 +139,7 @@ fn source_names(spec: &Value) -> Vec<&str> {
         .filter(|(name, value)| !(value.is_null() || NON_SOURCE_FIELDS.contains(&name.as_str())))
         .map(|(name, _)| name.as_str())
         .collect();
-    names.compact_sort_by_key(|name| {
+    names.sort_by_key(|name| {
         SOURCE_ORDER
             .iter()
             .position(|known| known == name)

@@ -15,7 +15,6 @@ use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use svcnet_runtime::resolv_conf::ResolvConf;
 use svcnet_runtime::resolve;
-use svcnet_sort::CompactSort as _;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::record::{name_text, parse_name};
@@ -352,8 +351,8 @@ impl Zone {
         }
 
         // Servers rotate their NS records, and a repeated failure must have the same text.
-        survey.lacking.compact_sort();
-        survey.errors.compact_sort();
+        survey.lacking.sort();
+        survey.errors.sort();
         survey
     }
 }

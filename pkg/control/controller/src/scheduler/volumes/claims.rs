@@ -3,7 +3,6 @@
 use svcnet_model::read::csi::StorageCapacity;
 use svcnet_model::read::volume::{Claim, Class, Phase, Volume};
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 use super::filter::{PodVolumes, UnboundClaim};
 use super::limits::LimitCheck;
@@ -70,7 +69,7 @@ impl Storage {
         // As in kube-scheduler, the smallest claim chooses its static volume first.
         volumes
             .unbound
-            .compact_sort_by_key(|unbound| unbound.claim.storage.size_nano());
+            .sort_by_key(|unbound| unbound.claim.storage.size_nano());
         volumes.reserved_on = self.reserved_node(consumer.key);
         volumes.limits = LimitCheck::new(self, claims.iter().map(|(_, claim)| *claim));
         Ok(volumes)

@@ -9,7 +9,6 @@ use svcnet_agent_api::NoParameters;
 use svcnet_ingress::dataplane::incidents::{INCIDENTS, Incident, Subject};
 use svcnet_ingress::explain::Resolution;
 use svcnet_ingress::responses::{Origin, Outcome, RESPONSES, RecentResponses, RouteId, RouteResponses};
-use svcnet_sort::CompactSort as _;
 
 use crate::check::{Check, Stage};
 use crate::cluster::Cluster;
@@ -100,7 +99,7 @@ impl Collector<'_> {
 impl Traffic {
     /// `is_neighbour` is whether an address is that of a proxy or client in the cluster's own network.
     fn set_incidents(&mut self, mut incidents: Vec<Incident>, is_neighbour: impl Fn(IpAddr) -> bool) {
-        incidents.compact_sort_by_key(|incident| incident.age_ms);
+        incidents.sort_by_key(|incident| incident.age_ms);
         let names_host = |incident: &Incident| !matches!(incident.subject, Subject::Client(_));
         if incidents.iter().any(names_host) {
             incidents.retain(names_host);

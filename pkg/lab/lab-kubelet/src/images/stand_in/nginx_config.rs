@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use ::http::StatusCode;
 use anyhow::{Context as _, anyhow, bail};
 use svcnet_nginx::{Block, Directive, SyntaxError};
-use svcnet_sort::CompactSort as _;
 
 use super::site::{Location, Rules, Server};
 
@@ -233,7 +232,7 @@ fn included_files(file: &Path, pattern: &str) -> Vec<PathBuf> {
         .map(|name| dir.join(name))
         .filter(|path| path.is_file())
         .collect();
-    paths.compact_sort();
+    paths.sort();
     paths
 }
 

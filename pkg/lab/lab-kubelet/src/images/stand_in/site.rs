@@ -7,7 +7,6 @@ use std::time::UNIX_EPOCH;
 use ::http::StatusCode;
 use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
-use svcnet_sort::CompactSort as _;
 
 use super::handlers::hostname;
 use super::http::{Body, Handler, Request, Response, date};
@@ -112,7 +111,7 @@ impl Site {
             .iter()
             .flat_map(|server| server.ports.clone())
             .collect();
-        ports.compact_sort();
+        ports.sort();
         ports.dedup();
         ports
     }

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use rustls_pki_types::CertificateRevocationListDer;
 use rustls_pki_types::pem::PemObject as _;
-use svcnet_sort::CompactSort as _;
 use webpki::{CertRevocationList, OwnedCertRevocationList};
 use x509_parser::parse_x509_crl;
 
@@ -36,7 +35,7 @@ impl RevocationList {
 
         // Within one second, the list that was appended is the newer one.
         lists.reverse();
-        lists.compact_sort_by_key(|list| Reverse(list.issued));
+        lists.sort_by_key(|list| Reverse(list.issued));
         Some(lists)
     }
 

@@ -3,7 +3,6 @@
 use kube::api::DynamicObject;
 use svcnet_model::read::gateway as read;
 use svcnet_model::types::ObjectKey;
-use svcnet_sort::CompactSort as _;
 
 use super::{GATEWAYS, Gateway, Listener, Object, View, key_of_kind};
 
@@ -48,7 +47,7 @@ impl View {
                 set.spec.gateway.as_ref() == Some(key) && self.allows_set((key, gateway), name)
             })
             .collect();
-        sets.compact_sort_by_key(|(name, set)| (set.created, *name));
+        sets.sort_by_key(|(name, set)| (set.created, *name));
 
         let added = sets.into_iter().flat_map(|(name, set)| {
             set.spec

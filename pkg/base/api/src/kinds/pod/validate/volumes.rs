@@ -2,8 +2,6 @@
 
 use std::collections::HashSet;
 
-use svcnet_sort::CompactSort as _;
-
 use crate::field::FieldError;
 use crate::kinds::storage::{claim, csi};
 use crate::names;
@@ -135,7 +133,7 @@ fn validate_source(volume: &Field<'_>) -> Vec<FieldError> {
         .filter(|(name, source)| *name != "name" && !source.is_null())
         .map(|(name, _)| name.as_str())
         .collect();
-    sources.compact_sort_by_key(|name| {
+    sources.sort_by_key(|name| {
         SOURCES
             .iter()
             .position(|known| known == name)
