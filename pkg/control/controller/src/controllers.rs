@@ -102,7 +102,7 @@ impl Controllers {
         all.add(TaintController::default());
         if !options.disable_scheduler && all.selection.runs(SchedulerController::NAME) {
             // Clients select the scheduler's Events by this source.
-            let (recorder, notices) = Recorder::new(DEFAULT_SCHEDULER);
+            let (recorder, notices) = Recorder::with_source(COMPONENT, DEFAULT_SCHEDULER);
             all.write_events(notices);
             all.add_with_recorder(SchedulerController::default(), recorder);
         }

@@ -80,9 +80,14 @@ fn non_empty(text: String) -> Option<String> {
 impl Recorder {
     /// Creates a recorder and its queue. `component` is the source of the Events, as in `svcnet-proxy`.
     pub fn new(component: &'static str) -> (Self, Notices) {
+        Self::with_source(component, component)
+    }
+
+    /// Like [`Recorder::new`], for Events with another source. Dropped ones count in the metric of `component`.
+    pub fn with_source(component: &'static str, source: &'static str) -> (Self, Notices) {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let notices = Notices {
-            component,
+            component: source,
             queue: receiver,
         };
         let recorder = Self {
