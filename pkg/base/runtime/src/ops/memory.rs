@@ -46,10 +46,7 @@ pub async fn trim_periodically(shutdown: CancellationToken) {
         };
 
         if memory_use.should_trim(rss) {
-            let trimmed = crate::task::spawn_blocking(|| {
-                memory::trim_heap();
-                memory::drop_code_pages();
-            });
+            let trimmed = crate::task::spawn_blocking(memory::trim_heap);
             if trimmed.await.is_ok() {
                 memory_use.reset_baseline(memory::rss_anon_kib());
                 heap.record_initial(memory::rss_anon_kib());

@@ -22,7 +22,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, setsid};
 use svcnet_netlink::netns::NetNs;
-use svcnet_netlink::{descriptors, memory, process, sysctl};
+use svcnet_netlink::{descriptors, process, sysctl};
 
 use super::directory::{Directory, Record};
 use super::log::Log;
@@ -57,8 +57,6 @@ pub fn supervise(directory: &Path) -> anyhow::Result<()> {
     dup2_stdout(&null)?;
     dup2_stderr(&null)?;
 
-    // Most of the code that ran so far is not needed for supervising.
-    memory::drop_code_pages();
     supervisor.run()
 }
 

@@ -17,7 +17,6 @@ use mio::{Events, Interest, Poll, Token};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use svcnet_netlink::memory;
 
 const CONNECTIONS_MAX: usize = 1000;
 /// The keep-alive timeout of nginx.
@@ -154,9 +153,6 @@ pub(super) fn run(mut sockets: Sockets, protocol: &mut dyn Protocol) -> io::Resu
     let mut connections: HashMap<usize, Connection> = HashMap::new();
     let mut events = Events::with_capacity(64);
     let mut last_sweep = Instant::now();
-
-    // Most of the code that ran so far is not needed for serving.
-    memory::drop_code_pages();
 
     loop {
         let timeout = if connections.is_empty() {
