@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import struct
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,13 @@ REPOSITORY = Path(__file__).resolve().parent.parent
 # The cargo profile of published files.
 PUBLISHED = "dist"
 PROFILES = (PUBLISHED, "release", "lab")
+
+# From elf.h.
+ET_DYN = 3
+PT_DYNAMIC, PT_INTERP, PT_GNU_STACK, PT_GNU_RELRO = 2, 3, 0x6474E551, 0x6474E552
+PF_X = 1
+DT_NEEDED, DT_FLAGS = 1, 30
+DF_BIND_NOW = 8
 
 
 @dataclass(frozen=True)
@@ -135,16 +143,37 @@ def build(architecture: Architecture, is_core: bool = False, profile: str = PUBL
 
 
 def check(binary: Path, architecture: Architecture) -> bytes:
-    """The binary's bytes, if it runs on that architecture without libraries."""
+    """The binary's bytes, if it is a hardened static PIE for that architecture."""
     content = binary.read_bytes()
     if content[:4] != b"\x7fELF":
         raise Failure(f"{binary} is not a program for Linux (SVCNET_BIN)")
     if int.from_bytes(content[18:20], "little") != architecture.elf:
         raise Failure(f"{binary} is not built for {architecture.name} (--arch)")
-    # PT_INTERP: a dynamic program names its loader, which images lack.
-    offset, size, count = (int.from_bytes(content[at : at + n], "little") for at, n in ((32, 8), (54, 2), (56, 2)))
-    if any(content[offset + n * size] == 3 for n in range(count)):
-        raise Failure(
-            f"{binary} needs shared libraries: build it in this repository, which sets the flags for a static one"
-        )
+    try:
+        found = defects(content)
+    except struct.error as error:
+        raise Failure(f"{binary} is truncated") from error
+    if found:
+        raise Failure(f"{binary} {' and '.join(found)}: build it in this repository, without RUSTFLAGS")
     return content
+
+
+def defects(content: bytes) -> list[str]:
+    """How a 64-bit ELF file differs from a hardened static PIE."""
+    file_type, table, entry_size, count = struct.unpack_from("<16xH14xQ14xHH", content)
+    permissions: dict[int, int] = {}
+    dynamic: dict[int, int] = {}
+    for index in range(count):
+        kind, flags, offset, size = struct.unpack_from("<IIQ16xQ", content, table + index * entry_size)
+        permissions[kind] = flags
+        if kind == PT_DYNAMIC:
+            dynamic.update(struct.unpack_from("<QQ", content, at) for at in range(offset, offset + size, 16))
+
+    checks = {
+        "needs shared libraries": PT_INTERP in permissions or DT_NEEDED in dynamic,
+        "is not position-independent": file_type != ET_DYN,
+        "lacks full RELRO": PT_GNU_RELRO not in permissions or (dynamic and not dynamic.get(DT_FLAGS, 0) & DF_BIND_NOW),
+        # Without this header, glibc makes the stacks of threads executable on x86.
+        "has an executable stack": permissions.get(PT_GNU_STACK, PF_X) & PF_X,
+    }
+    return [defect for defect, is_present in checks.items() if is_present]

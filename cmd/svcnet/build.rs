@@ -11,6 +11,12 @@ const SOURCES: [&str; 5] = ["Cargo.toml", "Cargo.lock", ".cargo", "cmd", "pkg"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    if variable_contains("TARGET", "aarch64-unknown-linux-gnu")
+        && variable_contains("CARGO_CFG_TARGET_FEATURE", "crt-static")
+    {
+        link_static_pie();
+    }
+
     // Debug builds omit the commit; otherwise every commit would trigger a rebuild.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         embed_commit();
@@ -91,6 +97,43 @@ fn warn_if_dynamic() {
     }
 }
 
+/// Links a static PIE on arm64, where rustc passes `-static -no-pie`.
+///
+/// Adding `-static-pie` to these selects startup code that does not relocate, so a spec file replaces them.
+/// The code is compiled for a fixed address (see `.cargo/config.toml`), but on arm64 it still uses only
+/// relative addresses. `-z text` makes any exception a link error.
+fn link_static_pie() {
+    const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/link");
+
+    let linker = env::var_os("RUSTC_LINKER").unwrap_or_else(|| "cc".into());
+    let prints = |argument: &str, part: &str| {
+        let output = Command::new(&linker).arg(argument).output();
+        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(part))
+    };
+    let is_supported = prints("-dumpspecs", "static-pie")
+        && prints("-print-file-name=rcrt1.o", "/")
+        && prints("-Wl,--version", "GNU ld ")
+        && !selects_linker();
+    if !is_supported {
+        println!(
+            "cargo::warning=this svcnet has a fixed address: a static PIE needs GCC, GNU ld and rcrt1.o"
+        );
+        return;
+    }
+
+    println!("cargo::rerun-if-changed={FILES}");
+    println!("cargo::rustc-link-arg-bins=-specs={FILES}/static-pie.specs");
+    println!("cargo::rustc-link-arg-bins=-T{FILES}/constants.ld");
+    println!("cargo::rustc-link-arg-bins=-Wl,-z,text");
+}
+
+/// Whether the compiler's flags select a linker.
+fn selects_linker() -> bool {
+    ["linker", "fuse-ld", "link-self-contained"]
+        .iter()
+        .any(|flag| variable_contains("CARGO_ENCODED_RUSTFLAGS", flag))
+}
+
 /// Has the linker merge functions with identical machine code, mostly instances of generic code.
 ///
 /// GNU ld lacks the option, so it is only passed to rustc's own LLD: the default linker on x86-64 in
@@ -98,11 +141,7 @@ fn warn_if_dynamic() {
 fn fold_identical_code() {
     const TARGET: &str = "x86_64-unknown-linux-gnu";
 
-    let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
-    let has_other_linker = env::var_os("RUSTC_LINKER").is_some()
-        || ["linker", "fuse-ld", "link-self-contained"]
-            .iter()
-            .any(|flag| flags.contains(flag));
+    let has_other_linker = env::var_os("RUSTC_LINKER").is_some() || selects_linker();
     if has_other_linker || !env::var("TARGET").is_ok_and(|target| target == TARGET) {
         return;
     }
