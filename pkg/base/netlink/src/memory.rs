@@ -1,7 +1,7 @@
 //! Returns unused memory to the kernel.
 //!
 //! The C library retains freed memory: after 10,000 Services were created and listed, a server held 266 MB
-//! and used only 93 MB. Of a proxy's 16 MB, 7 MB are code that only startup needs.
+//! and used only 93 MB.
 
 use std::ops::Range;
 
