@@ -136,12 +136,9 @@ impl Rfc2136 {
     }
 
     async fn send(&self, request: &Message) -> anyhow::Result<(Message, Verdict)> {
-        let bytes = request.to_vec()?;
-        let signed = self.key.sign(&bytes, now().unsigned_abs())?;
-
+        let signed = self.key.sign(request.clone(), now().unsigned_abs())?;
         let bytes = over_tcp(&self.host, self.port, &signed.bytes).await?;
-        let response = Message::from_vec(&bytes)?;
-        Ok((response, self.key.verify(&signed, &bytes, now().unsigned_abs())))
+        self.key.verify(&signed, &bytes, now().unsigned_abs())
     }
 
     fn refusal(&self, what: &str, code: ResponseCode) -> Error {
@@ -168,6 +165,9 @@ fn parse_server(text: &str) -> Option<(String, u16)> {
     }
     Some((host.to_string(), port))
 }
+
+#[cfg(test)]
+mod knot_tests;
 
 #[cfg(test)]
 mod tests {
