@@ -65,10 +65,10 @@ impl<'writer> FormatFields<'writer> for PrintableFields {
 }
 
 /// A level applies to svcnet's crates, whose names start with `svcnet`. Libraries log warnings, except those
-/// whose warnings svcnet reports itself.
+/// whose warnings svcnet reports itself, and hickory's decoder, which warns about each unusual packet.
 fn directives(filter: &str) -> String {
     let svcnet = if filter.contains('=') { "info," } else { "" };
-    format!("warn,kube_client=error,kube_runtime=error,svcnet={svcnet}{filter}")
+    format!("warn,hickory_proto=error,kube_client=error,kube_runtime=error,svcnet={svcnet}{filter}")
 }
 
 /// Records the values of the `metrics` macros.
@@ -112,6 +112,15 @@ mod tests {
             let directives = directives(filter);
             assert!(EnvFilter::try_new(&directives).is_ok(), "{directives}");
         }
+    }
+
+    #[test]
+    fn dns_clients_cannot_fill_the_log() {
+        let subscriber = tracing_subscriber::fmt().with_env_filter(directives("info"));
+        tracing::subscriber::with_default(subscriber.finish(), || {
+            assert!(!tracing::enabled!(target: "hickory_proto::op::message", tracing::Level::WARN));
+            assert!(tracing::enabled!(target: "rustls", tracing::Level::WARN));
+        });
     }
 
     #[test]

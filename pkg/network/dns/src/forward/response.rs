@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::{Message, Query as Question, ResponseCode};
 use hickory_proto::rr::{RData, Record};
 
-use crate::wire::Rcode;
+use crate::wire::{Rcode, decode_response};
 
 /// Maximum cache lifetime of a positive response, in seconds.
 const POSITIVE_TTL_MAX: u32 = 3600;
@@ -32,7 +32,7 @@ pub(crate) struct Response {
 impl Response {
     /// Returns `None` if the message does not parse.
     pub(crate) fn parse(bytes: Vec<u8>, received: Instant) -> Option<Self> {
-        let message = Message::from_vec(&bytes).ok()?;
+        let message = decode_response(&bytes)?;
         let rcode = Rcode::from(message.metadata.response_code);
         Some(Self {
             rcode,
@@ -65,7 +65,7 @@ impl Response {
     /// same name in any letter case, for an alias that points to it, or for a name that was rewritten to it.
     pub(crate) fn add_to(&self, reply: &mut Message) {
         // This cannot fail: the message was parsed before.
-        let Ok(upstream_response) = Message::from_vec(&self.bytes) else {
+        let Some(upstream_response) = decode_response(&self.bytes) else {
             return;
         };
 
@@ -206,6 +206,36 @@ mod tests {
         ] {
             let lifetime = response(code, ttls, soa_minimum).lifetime;
             assert_eq!(lifetime.as_secs(), seconds, "{code} {ttls:?} {soa_minimum:?}");
+        }
+    }
+
+    #[test]
+    fn dnssec_records_are_cached_and_relayed_unchanged_and_tsig_is_dropped() {
+        const TSIG: &[u8] = b"\0\0\xfa\0\xff\0\0\0\0\0\x11\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+
+        for (what, code, data) in [
+            ("KEY with a reserved flag", 25, &b"\x20\0\x03\x0dkey"[..]),
+            ("DS", 43, b"\0\x01\xfd\xfddigest"),
+            (
+                "RRSIG",
+                46,
+                b"\0\x01\x0d\x01\0\0\0\x3c\0\0\0\x02\0\0\0\x01\0\x01\x03BiG\0signature",
+            ),
+            ("NSEC with a padded bitmap", 47, b"\x01A\x03big\0\0\x02\x40\0"),
+            ("DNSKEY of another protocol", 48, b"\x01\0\x04\x0dkey"),
+            ("NSEC3 with an unknown hash", 50, b"\x02\0\0\0\0\x01h\0\x01\x40"),
+            ("NSEC3PARAM with an unknown flag", 51, b"\x01\x80\0\0\0"),
+        ] {
+            let fields = [0xc0, 12, 0, code, 0, 1, 0, 0, 0, 60, 0, data.len() as u8];
+            let mut bytes = [QUESTION, &fields, data, TSIG].concat();
+            bytes[2..12].copy_from_slice(b"\x81\x80\0\x01\0\x01\0\0\0\x01");
+
+            let response = Response::parse(bytes, Instant::now()).expect(what);
+            assert_eq!(response.lifetime.as_secs(), 60, "{what}");
+
+            let mut reply = Message::from_vec(QUESTION).unwrap().into_response();
+            response.add_to(&mut reply);
+            assert!(reply.to_vec().unwrap().ends_with(data), "{what}");
         }
     }
 

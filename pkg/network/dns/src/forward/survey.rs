@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use futures::future::join_all;
-use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RData;
 
 use super::Forwarder;
@@ -12,7 +12,7 @@ use super::lookup::Lookup;
 use super::upstream::Upstream;
 use crate::inspect::{Forwarding, Reply, ResolverReplies};
 use crate::name::Name;
-use crate::wire::{Rcode, RecordType};
+use crate::wire::{Rcode, RecordType, decode_response};
 
 impl Forwarder {
     pub(crate) async fn survey(&self, name: &Name) -> Forwarding {
@@ -59,7 +59,7 @@ async fn query(upstream: &Upstream, name: &Name, record_type: RecordType) -> Rep
 }
 
 fn classify(bytes: &[u8]) -> Reply {
-    let Ok(message) = Message::from_vec(bytes) else {
+    let Some(message) = decode_response(bytes) else {
         return Reply::Error("a malformed message".to_string());
     };
 

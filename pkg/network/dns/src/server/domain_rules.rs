@@ -11,6 +11,7 @@ use svcnet_model::domain_policy::{DomainPolicy, ResolvedName};
 
 use super::turns::Turns;
 use crate::name::Labels;
+use crate::wire::decode_response;
 
 /// The longest chain of aliases that is followed.
 const ALIASES_MAX: usize = 16;
@@ -162,7 +163,7 @@ pub(super) fn rule_name(wire: &[u8]) -> Option<String> {
 
 /// The addresses at the end of the reply's chain of aliases. Unrelated records grant nothing.
 fn resolved_name(client: IpAddr, name: &str, reply: &[u8]) -> Option<ResolvedName> {
-    let message = Message::from_vec(reply).ok()?;
+    let message = decode_response(reply)?;
     let mut owner = message.queries.first()?.name();
     for _ in 0..ALIASES_MAX {
         let Some(target) = alias_of(&message, owner) else {

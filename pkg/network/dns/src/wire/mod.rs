@@ -7,6 +7,7 @@
 mod encode;
 mod query;
 mod record;
+mod upstream;
 
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ mod tests;
 pub use encode::{Extended, Reply, encode, encode_header_only};
 pub use query::{Edns, Query, Refusal};
 pub use record::{Answer, Data, Owner, Rcode, Record, RecordType, Soa};
+pub(crate) use upstream::decode_response;
 
 pub const HEADER: usize = 12;
 // Offsets of the record counts in the header.

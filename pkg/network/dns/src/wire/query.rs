@@ -186,7 +186,7 @@ fn read_edns(bytes: &[u8], mut at: usize) -> Result<Option<Edns>, Refusal> {
 }
 
 /// The position after a name, compressed or not; `None` when it exceeds the message.
-fn skip_name(bytes: &[u8], mut at: usize) -> Option<usize> {
+pub(super) fn skip_name(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match *bytes.get(at)? {
             0 => return Some(at + 1),
