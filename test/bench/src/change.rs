@@ -9,7 +9,7 @@ use svcnet_proxy::{Engine, Update};
 use svcnet_runtime::Change;
 
 use crate::peer::{self, Measurement};
-use crate::stats::{Spread, median, percentile, row};
+use crate::stats::{Spread, median, percentile, ratios, row};
 use crate::sustained;
 use crate::synthetic::{self, Lists};
 
@@ -18,6 +18,8 @@ const CHANGES: u32 = 500;
 
 /// How long changes are measured right after the load.
 const EARLY_SECONDS: u32 = 1;
+
+const UNCHANGED: &str = "with correct kernel state";
 
 pub(crate) struct Plan {
     pub(crate) runs: usize,
@@ -72,6 +74,39 @@ pub(crate) fn measure(sizes: &[u32], plan: &Plan) -> Result<()> {
     Ok(())
 }
 
+/// Prints only the cold start and restarts, including one that has changes to catch up with.
+pub(crate) fn measure_restart(services: u32, runs: usize) -> Result<()> {
+    let mut cold = Vec::new();
+    let mut unchanged = Vec::new();
+    let mut outdated = Vec::new();
+    for _ in 0..runs {
+        OwnedNetNs::unique("bench")?.run(|| -> Result<()> {
+            cold.push(load(&mut synthetic::nftables()?, services)?);
+            unchanged.push(restart(services)?);
+
+            let mut engine = synthetic::nftables()?;
+            load(&mut engine, services + services / 100)?;
+            change(&mut engine, services, services / 100)?;
+            drop(engine);
+            outdated.push(load(&mut synthetic::nftables()?, services)?);
+            Ok(())
+        })??;
+    }
+
+    print_restart(UNCHANGED, services, &unchanged, &cold);
+    print_restart("after 1% were deleted and 1% changed", services, &outdated, &cold);
+    Ok(())
+}
+
+fn print_restart(case: &str, services: u32, restart: &[f64], cold: &[f64]) {
+    row(
+        &format!("restart {case}, {services} services x 3; cold start"),
+        &Spread::s(restart).to_string(),
+        &Spread::s(cold).to_string(),
+        &Spread::new(&ratios(restart, cold), 2).to_string(),
+    );
+}
+
 impl Runs {
     fn run(&mut self, services: u32, plan: &Plan) -> Result<()> {
         let mut engine = synthetic::nftables()?;
@@ -119,12 +154,7 @@ impl Runs {
             &peer.load_text(),
             if services >= 100_000 { "bar 5 s" } else { "" },
         );
-        row(
-            &format!("restart over a right kernel state, {services} services x 3: nothing written"),
-            &Spread::s(&self.restart).to_string(),
-            "",
-            "",
-        );
+        print_restart(UNCHANGED, services, &self.restart, &self.load);
 
         if plan.rate == 0 {
             return;
@@ -203,11 +233,13 @@ pub(crate) fn stride(change: u32, services: u32) -> u32 {
     change.wrapping_mul(7919) % services
 }
 
-/// Seconds for a new proxy to find that the kernel is up to date.
+/// Seconds for a new proxy to find that the kernel is up to date. As in [`load`], they exclude
+/// opening and dropping the proxy.
 fn restart(services: u32) -> Result<f64> {
+    let mut engine = synthetic::nftables()?;
     let lists = Lists::new(services)?;
     let start_time = Instant::now();
-    let report = lists.load(&mut synthetic::nftables()?)?;
+    let report = lists.load(&mut engine)?;
     let seconds = start_time.elapsed().as_secs_f64();
     ensure!(
         report.operations == 0,

@@ -201,6 +201,15 @@ enum Benchmark {
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
+    /// Restarts of the proxy against its cold start, at one size.
+    Restart {
+        /// Number of services.
+        #[arg(long, default_value_t = 100_000)]
+        services: u32,
+        /// Rounds; each measures all, one after the other.
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
+    },
     /// The control plane with simulated kubelets, against kube-apiserver with etcd, kube-controller-manager
     /// and kube-scheduler, which must be on the PATH.
     Scale(scale::Plan),
@@ -300,6 +309,7 @@ fn main() -> anyhow::Result<()> {
             connections,
         } => policy::measure(policies, pods, runs, connections),
         Benchmark::Processes { services, runs } => processes::measure(services, runs),
+        Benchmark::Restart { services, runs } => change::measure_restart(services, runs),
         Benchmark::Scale(plan) => scale::measure(&plan),
         Benchmark::Store {
             runs,
