@@ -11,13 +11,14 @@
 //! - [`Socket::listing`] reads a whole table, for users and programs that have no `nft`.
 //! - [`Ruleset`] with [`Socket::ensure`] is the shortest way to a table that never changes.
 //!
-//! Callers must account for four pitfalls in the kernel and in `nft`:
+//! Callers must account for five pitfalls in the kernel and in `nft`:
 //! - To replace the value of a map's element, delete and add it in one batch.
 //! - When a jump or goto is added to a verdict map, the kernel walks *every* verdict map of the table: keep
 //!   them small.
 //! - `nft` 1.0.6 aborts, for every table of the host, on a concatenation that contains the result of a map
 //!   lookup (`netlink_parse_concat_expr`), and so on a `dynset` that stores one.
 //! - A dump of a hash set that is still growing, in the second after a large batch, can miss elements.
+//! - A dump of a set takes quadratic time: read a large one with [`Socket::look_up`].
 
 mod active;
 pub(crate) mod batch;
@@ -29,6 +30,7 @@ mod field;
 mod guest;
 mod guest_position;
 mod listing;
+mod lookup;
 mod object;
 mod rule;
 #[cfg(test)]

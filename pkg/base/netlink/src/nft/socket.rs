@@ -71,7 +71,7 @@ impl Error {
     }
 
     /// `what` describes the message at an index.
-    fn from_failure(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
+    pub(super) fn from_failure(failure: Failure, what: impl FnOnce(usize) -> String) -> Self {
         match failure {
             Failure::Send { bytes, source } => Self::Send { bytes, source },
             Failure::Receive(error) => Self::Receive(error),
@@ -85,7 +85,7 @@ impl Error {
 
 /// A socket to nf_tables, in the network namespace of the thread that opened it.
 pub struct Socket {
-    exchange: Exchange,
+    pub(super) exchange: Exchange,
 }
 
 impl fmt::Debug for Socket {

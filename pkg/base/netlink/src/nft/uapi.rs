@@ -127,6 +127,8 @@ pub(super) const NFTA_SET_DESC: u16 = 9;
 pub(super) const NFTA_SET_ID: u16 = 10;
 pub(super) const NFTA_SET_USERDATA: u16 = 13;
 pub(super) const NFTA_SET_HANDLE: u16 = 16;
+pub(super) const NFTA_SET_TYPE: u16 = 19;
+pub(super) const NFTA_SET_COUNT: u16 = 20;
 
 pub(super) const NFTA_SET_DESC_SIZE: u16 = 1;
 pub(super) const NFTA_SET_DESC_CONCAT: u16 = 2;

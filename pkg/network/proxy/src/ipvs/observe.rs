@@ -109,8 +109,8 @@ pub(super) fn tables(
 ) -> Result<Tables, nft::Error> {
     let mut tables = Tables::default();
     for family in families.iter().copied() {
-        tables.listed.extend(listed(socket, family)?);
         if !layout::ruleset(family, networks).holds(socket, |_| false)? {
+            tables.listed.extend(listed(socket, family)?);
             tables.rebuild.insert(family);
             continue;
         }
@@ -121,6 +121,9 @@ pub(super) fn tables(
                 family,
                 &layout::table(family),
                 |element_key, _, comment| {
+                    if let ElementKey::Frontend(List::Frontends, at) = element_key {
+                        tables.listed.insert(at);
+                    }
                     tables.elements.insert(element_key, comment.map(Into::into));
                 },
             )?;

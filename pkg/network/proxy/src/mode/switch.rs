@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
 use svcnet_model::connection_policy::ConnectionPolicy;
-use svcnet_netlink::Rtnl;
 use svcnet_netlink::local::LocalFor;
+use svcnet_netlink::{Rtnl, nft};
 use svcnet_runtime::feature::Faults;
 
 use super::{Choice, fallback_order};
@@ -321,7 +321,9 @@ fn reasons(failures: &[(Mode, String)]) -> String {
 /// Whether the kernel is known to have objects of a mode.
 fn has_objects(mode: Mode) -> bool {
     match mode {
-        Mode::Nftables => nftables::listings().is_ok_and(|tables| !tables.is_empty()),
+        Mode::Nftables => nft::Socket::open()
+            .and_then(|mut socket| socket.has_any(nftables::layout::table))
+            .unwrap_or(false),
         Mode::Ipvs => Rtnl::open()
             .and_then(|mut rt| rt.link(ipvs::LINK))
             .is_ok_and(|link| link.is_some()),

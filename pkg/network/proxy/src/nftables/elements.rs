@@ -247,6 +247,23 @@ impl SetId {
         )
     }
 
+    /// Like [`Self::read`], for the elements with these keys. Not for [`Self::Sources`].
+    pub(super) fn look_up(
+        self,
+        socket: &mut Socket,
+        family: Family,
+        table: &Table,
+        keys: &[ElementKey],
+        mut each: impl FnMut(ElementKey, Value, Option<&str>),
+    ) -> Result<(), Error> {
+        let keys = keys.iter().map(|key| key.keys().0);
+        socket.look_up(table, &self.name(), keys, |element| {
+            if let Some((element_key, value)) = self.parse(family, &element) {
+                each(element_key, value, element.comment);
+            }
+        })
+    }
+
     fn parse<K: Key>(self, family: Family, element: &ObservedElement<'_>) -> Option<(ElementKey<K>, Value)> {
         let v6 = family == Family::Ip6;
         let mut fields = Fields(element.key);

@@ -5,6 +5,7 @@
 //! `layout.rs` declares the tables, `elements.rs` their elements, `choice.rs` implements schedulers and
 //! `affinity.rs` session affinity, `desired.rs` converts frontends to elements, `plan.rs` decides, `apply.rs`
 //! and `observe.rs` talk to the kernel, and `stale.rs` clears conntrack entries after a change.
+//! `inventory.rs` and `sweep.rs` keep slow dumps of large sets out of a restart.
 //!
 //! Each lookup of a packet sees the newest generation of the sets, so a packet may find the number of
 //! endpoints from before a change and the endpoints from after it. Therefore each `dnat` rule is followed by
@@ -16,6 +17,7 @@ mod apply;
 mod choice;
 mod desired;
 pub(crate) mod elements;
+mod inventory;
 pub(crate) mod layout;
 pub(crate) mod loopback;
 mod maglev;
@@ -24,6 +26,7 @@ mod plan;
 mod sample;
 mod shared_chain;
 mod stale;
+mod sweep;
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -50,8 +53,10 @@ use crate::backend::{Backend, HostSettings, Report};
 use crate::error::Error as BackendError;
 use crate::model::{Frontend, FrontendKey, Protocol};
 use crate::scheduler::Scheduler;
+use inventory::Inventory;
 use layout::Networks;
 use stale::StaleConnections;
+use sweep::Sweep;
 
 /// Above this number of operations, the watch for external changes is paused, because the kernel would send a
 /// notification for each element. (It does so as long as any process on the host listens, in any namespace.)
@@ -68,6 +73,7 @@ pub struct Nftables {
     routes: loopback::RouteWatch,
     networks: Networks,
     state: State,
+    sweep: Sweep,
     /// TCP connections to check two [`Backend::tidy`] calls from now: an endpoint that gets no new
     /// connections may still respond for a second.
     stale_pending: StaleConnections,
@@ -101,6 +107,7 @@ impl Nftables {
                 ..Networks::default()
             },
             state: State::default(),
+            sweep: Sweep::default(),
             stale_pending: StaleConnections::default(),
             stale_due: StaleConnections::default(),
             missed_change: false,
@@ -110,16 +117,20 @@ impl Nftables {
 
     /// Reads the kernel's state.
     pub fn observe(&mut self) -> Result<Observed, Error> {
-        observe::observe_consistent(&mut self.socket, &self.families, &self.networks)
+        let mut inventory = Inventory::default();
+        observe::observe_consistent(&mut self.socket, &self.families, &self.networks, &mut inventory)?;
+        Ok(inventory.rest)
     }
 
     /// The plan that would replace all frontends in the kernel with these. Changes nothing.
     pub fn diff(&mut self, frontends: impl IntoIterator<Item = Frontend>) -> Result<Plan, Error> {
-        let observed = self.observe()?;
         let frontends = frontends
             .into_iter()
             .filter_map(|frontend| self.supported(frontend));
-        let (_, plan, _) = plan::converge(observed, frontends);
+        let mut inventory = Inventory::new(frontends);
+        observe::observe_consistent(&mut self.socket, &self.families, &self.networks, &mut inventory)?;
+
+        let (_, plan, _) = plan::converge(inventory);
         Ok(plan)
     }
 
@@ -208,18 +219,17 @@ impl Backend for Nftables {
         frontends: &mut dyn Iterator<Item = Frontend>,
         from_scratch: bool,
     ) -> Result<Report, BackendError> {
-        let observed = if from_scratch {
-            let mut observed = Observed::default();
+        let mut inventory = Inventory::new(frontends.filter_map(|frontend| self.supported(frontend)));
+        if from_scratch {
             for family in &self.families {
-                observed.recreate(&mut self.socket, *family)?;
+                inventory.rest.recreate(&mut self.socket, *family)?;
             }
-            observed
         } else {
-            observe::observe(&mut self.socket, &self.families, &self.networks)?
-        };
+            observe::observe(&mut self.socket, &self.families, &self.networks, &mut inventory)?;
+        }
+        self.sweep.schedule(std::mem::take(&mut inventory.unverified));
 
-        let frontends = frontends.filter_map(|frontend| self.supported(frontend));
-        let (state, plan, removed) = plan::converge(observed, frontends);
+        let (state, plan, removed) = plan::converge(inventory);
         self.state = state;
 
         tracing::trace!(%plan, "converge");
@@ -265,13 +275,25 @@ impl Backend for Nftables {
     }
 
     fn is_untidy(&self) -> bool {
-        self.state.needs_cleanup() || !self.stale_pending.is_empty() || !self.stale_due.is_empty()
+        self.state.needs_cleanup()
+            || self.sweep.is_pending()
+            || !self.stale_pending.is_empty()
+            || !self.stale_due.is_empty()
     }
 
     fn tidy(&mut self) -> Result<Report, BackendError> {
-        let plan = plan::collect_garbage(&mut self.state);
-        let stale = std::mem::take(&mut self.stale_due);
+        let orphans = self.sweep.poll(&mut self.socket, &self.state)?;
+        let mut plan = plan::collect_garbage(&mut self.state);
+        let mut stale = std::mem::take(&mut self.stale_due);
         self.stale_due = std::mem::take(&mut self.stale_pending);
+
+        if !orphans.is_empty() {
+            plan.deletes.extend(orphans.iter().map(|(key, _)| *key));
+            let removed = orphans
+                .into_iter()
+                .filter_map(|(key, value)| plan::outlived_by_conntrack(key, value));
+            stale.merge(StaleConnections::for_all_frontends(removed.collect()));
+        }
         Ok(self.apply(&plan, &stale)?)
     }
 

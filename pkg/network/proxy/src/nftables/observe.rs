@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use svcnet_netlink::nft::{Error, Family, Fields, Socket};
 
 use super::affinity::{self, AffinityTimeout};
-use super::elements::{FrontendKind, List, SetId};
+use super::elements::{ElementKey, FrontendKind, List, SetId};
+use super::inventory::{Inventory, Sets, Unverified, Visit};
 use super::layout::{self, Networks};
 use super::plan::{Observed, SharedChainAt};
 use super::shared_chain::{Pool, SharedChain};
@@ -14,44 +15,79 @@ use super::shared_chain::{Pool, SharedChain};
 /// may be inconsistent.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Reads a consistent snapshot of the tables.
+struct KernelSets<'a> {
+    socket: &'a mut Socket,
+    family: Family,
+    counts: BTreeMap<String, usize>,
+}
+
+impl Sets for KernelSets<'_> {
+    const LARGE: usize = 32_768;
+
+    fn family(&self) -> Family {
+        self.family
+    }
+
+    fn count(&self, set: SetId) -> Option<usize> {
+        self.counts.get(&*set.name()).copied()
+    }
+
+    fn dump(&mut self, set: SetId, each: Visit<'_>) -> Result<(), Error> {
+        set.read(self.socket, self.family, &layout::table(self.family), each)
+    }
+
+    fn look_up(&mut self, set: SetId, keys: &[ElementKey], each: Visit<'_>) -> Result<(), Error> {
+        set.look_up(self.socket, self.family, &layout::table(self.family), keys, each)
+    }
+}
+
+/// Reads a complete and consistent snapshot of the tables.
 ///
 /// Reading takes many requests, and each returns the latest state. The ruleset generation must therefore be
 /// the same before and after them.
-pub(crate) fn observe_consistent(
+pub(super) fn observe_consistent(
     socket: &mut Socket,
     families: &[Family],
     networks: &Networks,
-) -> Result<Observed, Error> {
-    let mut before = socket.generation()?;
-    for _ in 1..ATTEMPTS_MAX {
-        let observed = observe(socket, families, networks)?;
-        let after = socket.generation()?;
-        if before == after {
-            return Ok(observed);
+    inventory: &mut Inventory,
+) -> Result<(), Error> {
+    for attempt in 1..=ATTEMPTS_MAX {
+        let before = socket.generation()?;
+        inventory.clear();
+        observe(socket, families, networks, inventory)?;
+        // Spend no dump on a result that will be discarded.
+        if attempt < ATTEMPTS_MAX && socket.generation()? != before {
+            continue;
         }
-        before = after;
-    }
 
-    observe(socket, families, networks)
+        for Unverified { family, set, .. } in std::mem::take(&mut inventory.unverified) {
+            set.read(socket, family, &layout::table(family), |key, value, comment| {
+                inventory.add(key, value, comment);
+            })?;
+        }
+        if socket.generation()? == before {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Reads the tables. A table that differs from its declaration counts as missing, and is recreated.
 ///
 /// Skips the check of [`observe_consistent`]: the proxy is notified of changes by other programs, and reads
 /// again.
-pub(crate) fn observe(
+pub(super) fn observe(
     socket: &mut Socket,
     families: &[Family],
     networks: &Networks,
-) -> Result<Observed, Error> {
-    let mut observed = Observed::default();
+    inventory: &mut Inventory,
+) -> Result<(), Error> {
     for family in families.iter().copied() {
-        if !read_table(socket, family, networks, &mut observed)? {
-            observed.recreate(socket, family)?;
+        if !read_table(socket, family, networks, inventory)? {
+            inventory.rest.recreate(socket, family)?;
         }
     }
-    Ok(observed)
+    Ok(())
 }
 
 impl Observed {
@@ -68,7 +104,7 @@ fn read_table(
     socket: &mut Socket,
     family: Family,
     networks: &Networks,
-    observed: &mut Observed,
+    inventory: &mut Inventory,
 ) -> Result<bool, Error> {
     let table = layout::table(family);
     if !layout::ruleset(family, networks).holds(socket, |_| true)? {
@@ -92,6 +128,26 @@ fn read_table(
         return Ok(false);
     }
 
+    let counts = socket.element_counts(&table)?;
+    let mut kernel = KernelSets {
+        socket,
+        family,
+        counts,
+    };
+    for set in sets_in_read_order(&affinity_timeouts) {
+        inventory.read(&mut kernel, set)?;
+    }
+
+    let observed = &mut inventory.rest;
+    observed.shared_chains.extend(shared_chains);
+    observed
+        .affinity_timeouts
+        .extend(affinity_timeouts.into_iter().map(|seconds| (family, seconds)));
+    Ok(true)
+}
+
+/// The sets with elements for frontends. Each follows those whose elements refer to it.
+pub(super) fn sets_in_read_order(affinity_timeouts: &BTreeSet<u32>) -> Vec<SetId> {
     let mut lists = vec![
         List::Services,
         List::External,
@@ -108,24 +164,11 @@ fn read_table(
         SetId::Hairpins,
     ];
     for kind in FrontendKind::ALL {
-        sets.push(SetId::Endpoints(kind));
-        sets.extend(Pool::ALL.map(|pool| SetId::Ids(kind, pool)));
         sets.extend(lists.iter().map(|list| SetId::List(*list, kind)));
+        sets.extend(Pool::ALL.map(|pool| SetId::Ids(kind, pool)));
+        sets.push(SetId::Endpoints(kind));
     }
-
-    for set in sets {
-        set.read(socket, family, &table, |element_key, value, comment| {
-            observed
-                .elements
-                .insert(element_key, (value, comment.map(Into::into)));
-        })?;
-    }
-
-    observed.shared_chains.extend(shared_chains);
-    observed
-        .affinity_timeouts
-        .extend(affinity_timeouts.into_iter().map(|seconds| (family, seconds)));
-    Ok(true)
+    sets
 }
 
 /// The chains in the dispatch maps for a kind of frontend; `None` if the maps hold anything else.

@@ -14,13 +14,14 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use svcnet_netlink::nft::{Family, truncate_comment};
+use svcnet_netlink::nft::Family;
 use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::affinity::KnownClient;
 use super::choice;
 use super::desired::{chain_pair, elements};
 use super::elements::{ElementKey, FrontendKind, Key, Value};
+use super::inventory::{Found, Inventory};
 use super::shared_chain::{ENDPOINTS_MAX, Pool, SharedChain};
 use crate::backend::Difference;
 use crate::grace_period::GracePeriod;
@@ -292,7 +293,7 @@ impl Plan {
             Shared::Chain(shared_chain) => {
                 self.new_chains.insert(shared_chain);
             }
-            Shared::Element(element_key) => self.adds.push((element_key, Value::Member, "".into())),
+            Shared::Element(element_key) => self.adds.push((element_key, Value::Member, Arc::default())),
         }
     }
 
@@ -316,47 +317,35 @@ impl Plan {
 pub(crate) type RemovedEndpoint = (FrontendKey, SocketAddr);
 
 /// The plan that replaces all frontends in the kernel with these, and the endpoints that it removes.
-pub(crate) fn converge(
-    mut observed: Observed,
-    frontends: impl Iterator<Item = Frontend>,
-) -> (State, Plan, Vec<RemovedEndpoint>) {
+pub(super) fn converge(inventory: Inventory) -> (State, Plan, Vec<RemovedEndpoint>) {
+    let mut observed = inventory.rest;
     let mut state = State::default();
     let mut plan = Plan {
         rebuild: std::mem::take(&mut observed.rebuild),
         ..Plan::default()
     };
-    let before = endpoints_outlived_by_conntrack(&observed);
+    let mut removed = Vec::new();
 
-    for frontend in frontends {
-        let key = frontend.key;
-        let frontend = keep_indexes(frontend, |pool, index| {
-            match observed
-                .elements
-                .get(&ElementKey::Endpoint(key, pool.first() + index))
-            {
-                Some((Value::Endpoint(at), _)) => Some(*at),
-                _ => None,
-            }
-        });
-
+    for (frontend, found) in inventory.frontends {
+        let frontend = converge_frontend(frontend, found, &mut plan, &mut removed);
         for object in shared_objects(&frontend) {
             state.uses.add(object);
         }
-        for (element_key, value) in elements(&frontend) {
-            plan_element(&mut observed, &mut plan, element_key, value, &frontend.name);
-        }
-        state.frontends.insert(key, Box::new(frontend));
+        state.frontends.insert(frontend.key, Box::new(frontend));
     }
 
-    let no_name: Arc<str> = "".into();
     for shared in state.uses.keys() {
         let exists = match shared {
             Shared::Affinity(family, seconds) => observed.affinity_timeouts.remove(&(*family, *seconds)),
             Shared::Chain(shared_chain) => observed.shared_chains.remove(shared_chain),
-            Shared::Element(element_key) => {
-                plan_element(&mut observed, &mut plan, *element_key, Value::Member, &no_name);
-                continue;
-            }
+            Shared::Element(element_key) => match observed.elements.remove(element_key) {
+                Some((Value::Member, None)) => true,
+                Some(_) => {
+                    plan.deletes.push(*element_key);
+                    false
+                }
+                None => false,
+            },
         };
         if !exists {
             plan.create(*shared);
@@ -369,7 +358,8 @@ pub(crate) fn converge(
     for shared_chain in observed.shared_chains {
         plan.retire(Shared::Chain(shared_chain), &mut state.unused);
     }
-    for element_key in observed.elements.into_keys() {
+    for (element_key, (value, _)) in observed.elements {
+        removed.extend(outlived_by_conntrack(element_key, value));
         plan.retire(Shared::Element(element_key), &mut state.unused);
     }
 
@@ -378,16 +368,7 @@ pub(crate) fn converge(
     plan.clients
         .retain(|client| plan.affinity_timeouts.contains_key(&client.family));
 
-    let mut removed = Vec::new();
-    for element_key in &plan.deletes {
-        if let ElementKey::Endpoint(key, _) = element_key
-            && let Some(at) = before.get(element_key)
-            && !state.has_endpoint(key, *at)
-        {
-            removed.push((*key, *at));
-        }
-    }
-
+    removed.retain(|(key, at)| !state.has_endpoint(key, *at));
     (state, plan, removed)
 }
 
@@ -410,18 +391,14 @@ pub(crate) fn collect_garbage(state: &mut State) -> Plan {
     plan
 }
 
-/// Endpoints whose conntrack entries outlive them. Listing all others would waste memory.
-fn endpoints_outlived_by_conntrack(observed: &Observed) -> HashMap<ElementKey, SocketAddr> {
-    let mut endpoints = HashMap::new();
-    for (element_key, (value, _)) in &observed.elements {
-        if let ElementKey::Endpoint(key, _) = element_key
-            && let Value::Endpoint(at) = value
-            && key.protocol().outlives_endpoints()
-        {
-            endpoints.insert(*element_key, *at);
+/// The endpoint in an element, if its conntrack entries outlive it.
+pub(super) fn outlived_by_conntrack(element_key: ElementKey, value: Value) -> Option<RemovedEndpoint> {
+    match (element_key, value) {
+        (ElementKey::Endpoint(key, _), Value::Endpoint(at)) if key.protocol().outlives_endpoints() => {
+            Some((key, at))
         }
+        _ => None,
     }
-    endpoints
 }
 
 fn finish(state: &State, plan: &mut Plan) {
@@ -439,24 +416,40 @@ fn finish(state: &State, plan: &mut Plan) {
     plan.sort();
 }
 
-/// Compares one desired element with the kernel's.
-fn plan_element(
-    observed: &mut Observed,
+/// Compares a frontend with its elements in the kernel, and returns it with the endpoints in index order.
+fn converge_frontend(
+    frontend: Frontend,
+    mut found: Vec<Found>,
     plan: &mut Plan,
-    element_key: ElementKey,
-    value: Value,
-    name: &Arc<str>,
-) {
-    match observed.elements.remove(&element_key) {
-        Some((current, comment))
-            if current == value && comment.as_deref().unwrap_or_default() == truncate_comment(name) =>
-        {
-            return;
+    removed: &mut Vec<RemovedEndpoint>,
+) -> Frontend {
+    found.sort_unstable_by_key(|element| element.key);
+    found.dedup_by_key(|element| element.key);
+    let position = |key| found.binary_search_by(|element| element.key.cmp(&key)).ok();
+
+    let key = frontend.key;
+    let frontend = keep_indexes(frontend, |pool, index| {
+        match found[position(ElementKey::Endpoint(key, pool.first() + index))?].value {
+            Value::Endpoint(at) => Some(at),
+            _ => None,
         }
-        Some(_) => plan.deletes.push(element_key),
-        None => {}
+    });
+
+    let mut is_kept = vec![false; found.len()];
+    for (element_key, value) in elements(&frontend) {
+        match position(element_key) {
+            Some(at) if found[at].value == value && found[at].has_name => is_kept[at] = true,
+            _ => plan.adds.push((element_key, value, frontend.name.clone())),
+        }
     }
-    plan.adds.push((element_key, value, name.clone()));
+
+    for (element, is_kept) in found.iter().zip(is_kept) {
+        if !is_kept {
+            plan.deletes.push(element.key);
+            removed.extend(outlived_by_conntrack(element.key, element.value));
+        }
+    }
+    frontend
 }
 
 /// The difference between two states of a frontend.

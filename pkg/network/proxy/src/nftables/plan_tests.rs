@@ -8,6 +8,9 @@ use crate::model::{Masquerade, Protocol};
 use crate::nftables::{List, Pool};
 use crate::scheduler::Scheduler;
 
+#[path = "inventory_tests.rs"]
+mod inventory;
+
 fn key(number: u8) -> FrontendKey {
     // Both families and kinds use the same numbers, so that frontends share chains.
     let family = if number & 1 == 0 { Family::Ip } else { Family::Ip6 };
@@ -354,28 +357,24 @@ impl Model {
         self.elements.get(&element_key).map(|(value, _)| *value)
     }
 
-    fn observed(&self) -> Observed {
-        Observed {
-            rebuild: [Family::Ip, Family::Ip6]
-                .into_iter()
-                .filter(|f| !self.tables.contains(f))
-                .collect(),
-            clients: Vec::new(),
+    /// An inventory with everything but the elements.
+    fn inventory(&self, desired: &BTreeMap<u8, FrontendSpec>) -> Inventory {
+        let mut inventory = Inventory::new(frontends_of(desired));
+        inventory.rest = Observed {
+            rebuild: &BTreeSet::from([Family::Ip, Family::Ip6]) - &self.tables,
             shared_chains: self.shared_chains.clone(),
             affinity_timeouts: self.affinity_timeouts.clone(),
-            elements: self
-                .elements
-                .iter()
-                .map(|(element_key, (value, name))| {
-                    let comment = if name.is_empty() {
-                        None
-                    } else {
-                        Some(name.as_str().into())
-                    };
-                    (*element_key, (*value, comment))
-                })
-                .collect(),
+            ..Observed::default()
+        };
+        inventory
+    }
+
+    fn observed(&self, desired: &BTreeMap<u8, FrontendSpec>) -> Inventory {
+        let mut inventory = self.inventory(desired);
+        for (element_key, (value, name)) in &self.elements {
+            inventory.add(*element_key, *value, (!name.is_empty()).then_some(name));
         }
+        inventory
     }
 
     /// The state without the order of endpoints within a frontend, and without objects that await deletion.
@@ -431,7 +430,7 @@ fn without_position(element_key: ElementKey) -> ElementKey {
 
 fn from_scratch(frontends: &BTreeMap<u8, FrontendSpec>) -> (Model, State) {
     let mut model = Model::default();
-    let (state, plan, removed) = converge(model.observed(), frontends_of(frontends));
+    let (state, plan, removed) = converge(model.observed(frontends));
     assert_eq!(removed, []);
     model.apply(&plan);
     (model, state)
@@ -481,7 +480,7 @@ proptest! {
             let (scratch, scratch_state) = from_scratch(&frontends);
             prop_assert_eq!(model.normalize(&state), scratch.normalize(&scratch_state));
 
-            let (_, second_plan, _) = converge(model.observed(), frontends_of(&frontends));
+            let (_, second_plan, _) = converge(model.observed(&frontends));
             prop_assert!(second_plan.is_empty(), "the fixed point: {}", second_plan);
         }
     }
@@ -501,7 +500,7 @@ proptest! {
             }
         }
 
-        let (mut state, plan, _) = converge(model.observed(), frontends_of(&desired));
+        let (mut state, plan, _) = converge(model.observed(&desired));
         model.apply(&plan);
 
         let (scratch, scratch_state) = from_scratch(&desired);
@@ -513,7 +512,7 @@ proptest! {
         prop_assert_eq!(&model.shared_chains, &scratch.shared_chains, "unused chains are deleted");
         prop_assert_eq!(hairpins(&model), hairpins(&scratch), "unused hairpins are deleted");
 
-        let (_, second_plan, _) = converge(model.observed(), frontends_of(&desired));
+        let (_, second_plan, _) = converge(model.observed(&desired));
         prop_assert!(second_plan.is_empty(), "the fixed point: {}", second_plan);
     }
 

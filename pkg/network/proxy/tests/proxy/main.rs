@@ -11,6 +11,7 @@ mod choices;
 mod churn;
 mod gap;
 mod inspect;
+mod large_sets;
 mod random;
 mod reach;
 mod rules;
