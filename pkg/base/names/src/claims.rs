@@ -3,13 +3,15 @@
 //! The stored form has one line for each name, with the holder first:
 //! `shop.local Service/blue/web Ingress/red/shop`.
 
-use std::collections::BTreeMap;
+use std::collections::HashSet;
 use std::fmt;
+use std::sync::Arc;
 
+use rpds::RedBlackTreeMapSync;
 use svcnet_model::types::ObjectKey;
 
 /// The kinds that request names. Of two objects with the same age, the earlier kind comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Kind {
     Service,
@@ -22,7 +24,7 @@ pub enum Kind {
 }
 
 /// An object that requests names.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub struct Claimant {
     pub kind: Kind,
@@ -46,9 +48,16 @@ pub(crate) enum CertificateStatus {
     BelowWildcard,
 }
 
-/// The claims to each name, the holder first. No list is empty.
+/// The claims to each name, the holder first. No list is empty. A clone shares the lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Claims(pub(crate) BTreeMap<String, Vec<Claim>>);
+pub(crate) struct Claims(RedBlackTreeMapSync<String, Vec<Arc<Claim>>>);
+
+/// Claims with their stored form, so that only the changed lines of the next version need to be parsed.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StoredClaims {
+    text: Arc<str>,
+    pub(crate) claims: Claims,
+}
 
 impl Kind {
     const ALL: [Self; 7] = [
@@ -122,23 +131,75 @@ impl Claim {
     }
 }
 
-impl Claims {
-    /// Parses the stored form. Skips invalid words, so that a typo affects only one claim.
-    pub(crate) fn parse(text: &str) -> Self {
-        let mut claims = Self::default();
+impl StoredClaims {
+    /// Reads a new version of the stored form, and returns the names whose lines differ. Skips invalid words,
+    /// so that a typo affects only one claim.
+    pub(crate) fn update(&mut self, text: &str) -> Vec<String> {
+        let old_lines = lines_by_name(&self.text);
+        let new_lines = lines_by_name(text);
+        let mut old = old_lines.chunk_by(|a, b| a.0 == b.0).peekable();
+        let mut new = new_lines.chunk_by(|a, b| a.0 == b.0).peekable();
 
-        for line in text.lines() {
-            let mut words = line.split_whitespace();
-            let Some(name) = words.next() else { continue };
-            for claim in words.filter_map(Claim::parse) {
-                claims.push_if_absent(name, claim);
+        let mut changed = Vec::new();
+        while let Some(name) = old
+            .peek()
+            .into_iter()
+            .chain(new.peek())
+            .map(|lines| lines[0].0)
+            .min()
+        {
+            let before = old.next_if(|lines| lines[0].0 == name);
+            let after = new.next_if(|lines| lines[0].0 == name);
+            if before != after {
+                let words = after
+                    .into_iter()
+                    .flatten()
+                    .flat_map(|(_, words)| words.split_whitespace());
+                let parsed: Vec<_> = words.filter_map(Claim::parse).map(Arc::new).collect();
+                self.claims.set(name, first_of_each_object(&parsed));
+                changed.push(name.to_string());
             }
         }
 
-        claims
+        self.text = text.into();
+        changed
+    }
+}
+
+/// Ignores the formatting of the stored form.
+impl PartialEq for StoredClaims {
+    fn eq(&self, other: &Self) -> bool {
+        self.claims == other.claims
+    }
+}
+
+impl Eq for StoredClaims {}
+
+/// Splits each line into its name and the rest. An administrator may have reordered or repeated names.
+fn lines_by_name(text: &str) -> Vec<(&str, &str)> {
+    let mut lines: Vec<_> = text
+        .lines()
+        .filter_map(|line| line.trim_start().split_once(char::is_whitespace))
+        .collect();
+    lines.sort_by_key(|(name, _)| *name);
+    lines
+}
+
+pub(crate) fn first_of_each_object<'a>(claims: impl IntoIterator<Item = &'a Arc<Claim>>) -> Vec<Arc<Claim>> {
+    let mut seen = HashSet::new();
+    claims
+        .into_iter()
+        .filter(|&claim| seen.insert(&claim.claimant))
+        .cloned()
+        .collect()
+}
+
+impl Claims {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
     }
 
-    pub(crate) fn of(&self, name: &str) -> &[Claim] {
+    pub(crate) fn of(&self, name: &str) -> &[Arc<Claim>] {
         self.0.get(name).map_or(&[], Vec::as_slice)
     }
 
@@ -154,26 +215,24 @@ impl Claims {
         Some(&first.claimant)
     }
 
-    pub(crate) fn find(&self, name: &str, claimant: &Claimant) -> Option<&Claim> {
+    pub(crate) fn find(&self, name: &str, claimant: &Claimant) -> Option<&Arc<Claim>> {
         self.of(name).iter().find(|claim| claim.claimant == *claimant)
     }
 
     /// Adds a claim after all others.
-    pub(crate) fn push(&mut self, name: String, claim: Claim) {
-        self.0.entry(name).or_default().push(claim);
-    }
-
-    /// Adds a claim after all others, unless its object already has one.
-    pub(crate) fn push_if_absent(&mut self, name: &str, claim: Claim) {
-        if self.find(name, &claim.claimant).is_none() {
-            self.push(name.to_string(), claim);
+    pub(crate) fn push(&mut self, name: &str, claim: Claim) {
+        match self.0.get_mut(name) {
+            Some(claims) => claims.push(Arc::new(claim)),
+            None => self.set(name, vec![Arc::new(claim)]),
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Claim)> {
-        self.0
-            .iter()
-            .flat_map(|(name, claims)| claims.iter().map(move |claim| (name.as_str(), claim)))
+    pub(crate) fn set(&mut self, name: &str, claims: Vec<Arc<Claim>>) {
+        if claims.is_empty() {
+            self.0.remove_mut(name);
+        } else {
+            self.0.insert_mut(name.to_string(), claims);
+        }
     }
 }
 
@@ -184,7 +243,7 @@ impl fmt::Display for Claims {
             for Claim {
                 claimant,
                 certificate_status,
-            } in claims
+            } in claims.iter().map(Arc::as_ref)
             {
                 let suffix = certificate_status.suffix();
                 write!(f, " {}/{}{suffix}", claimant.kind.name(), claimant.key)?;

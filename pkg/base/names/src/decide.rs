@@ -1,9 +1,12 @@
 //! Decides the claims. Limits apply only to new claims, so they never take a name from its holder.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
+use std::sync::Arc;
 
-use crate::claims::{CertificateStatus, Claim, Claimant, Claims};
+use rpds::RedBlackTreeMapSync;
+
+use crate::claims::{CertificateStatus, Claim, Claimant, Claims, first_of_each_object};
 use crate::view::{Request, Requests};
 
 /// Bounds the multicast traffic that one namespace causes when a link comes up.
@@ -25,100 +28,322 @@ pub enum Limit {
     Cluster,
 }
 
-/// The state that a decision starts from.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum History<'a> {
-    /// No claims are recorded yet. Each name goes to the object that already serves it: the oldest one with
-    /// an address.
-    Unrecorded {
-        has_certificates: bool,
-    },
-    Claims(&'a Claims),
+/// The inputs of a decision, and which of them have changed since the last one.
+pub(crate) struct Inputs<'a> {
+    /// `None` if no claims are recorded.
+    pub(crate) recorded: Option<&'a Claims>,
+    pub(crate) requests: &'a Requests,
+    /// Whether an object cannot be decoded. Such an object keeps its claims.
+    pub(crate) is_unknown: &'a dyn Fn(&Claimant) -> bool,
+    /// Whether ACME has ordered certificates in this cluster.
+    pub(crate) has_certificates: bool,
+    pub(crate) changed_objects: BTreeSet<Claimant>,
+    /// The names whose recorded claims have changed.
+    pub(crate) changed_names: BTreeSet<String>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Decision {
     pub(crate) claims: Claims,
     /// The limit that each rejected request exceeded, by object and name.
-    pub(crate) rejected: BTreeMap<Claimant, BTreeMap<String, Limit>>,
+    pub(crate) rejected: RedBlackTreeMapSync<(Claimant, String), Limit>,
+}
+
+/// The last decision, which may not be recorded yet, with the indexes for revising it.
+#[derive(Debug, Default)]
+pub(crate) struct Decider {
+    pub(crate) decision: Decision,
+    has_decided: bool,
+    /// The decided claims and the rejected requests, by object and name.
+    states: BTreeMap<(Claimant, String), State>,
+    /// The rejected requests, in the order in which they get free capacity.
+    waiting: BTreeMap<Candidate, Limit>,
+    /// The names with a released claim that is still recorded. A new claim may inherit its position.
+    vacated: BTreeSet<String>,
+    usage: Usage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum State {
+    Claimed,
+    Waiting(Priority),
 }
 
 /// A request for one name that has no claim yet.
-struct Candidate<'a> {
-    name: &'a str,
-    claimant: &'a Claimant,
-    request: &'a Request,
-    has_address: bool,
-    admission: Result<(), Limit>,
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    priority: Priority,
+    claimant: Claimant,
+    name: String,
 }
 
-#[derive(Default)]
+/// Requests with an address come first, then the oldest. So the first decision gives each name to the object
+/// that already serves it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    lacks_address: bool,
+    requested_since: i64,
+}
+
+#[derive(Debug, Default)]
 struct Usage {
-    by_namespace: HashMap<String, NamespaceUsage>,
+    by_namespace: BTreeMap<String, NamespaceUsage>,
     bytes: usize,
+    /// Whether a claim was released since the rejected requests were last tried.
+    has_shrunk: bool,
 }
 
-#[derive(Default, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy)]
 struct NamespaceUsage {
     local_names: usize,
     bytes: usize,
 }
 
-/// Computes the next claims. `is_unknown` is true for an object that cannot be decoded, which keeps its
-/// claims.
-pub(crate) fn decide(
-    history: History<'_>,
-    requests: &Requests,
-    is_unknown: impl Fn(&Claimant) -> bool,
-) -> Decision {
-    let mut decision = Decision::default();
-    let mut usage = Usage::default();
-    if let History::Claims(previous) = history {
-        for (name, claim) in previous.iter() {
-            let request = requests.get(&claim.claimant);
-            if request.is_some_and(|request| request.retains_claim(name)) || is_unknown(&claim.claimant) {
-                usage.add(name, &claim.claimant);
-                decision.claims.push(name.to_string(), claim.clone());
+impl Inputs<'_> {
+    fn retains(&self, name: &str, claimant: &Claimant) -> bool {
+        let request = self.requests.get(claimant);
+        request.is_some_and(|request| request.retains_claim(name)) || (self.is_unknown)(claimant)
+    }
+
+    fn changed_requests(&self) -> impl Iterator<Item = (&Claimant, &Request)> {
+        self.changed_objects
+            .iter()
+            .filter_map(|claimant| self.requests.get_key_value(claimant))
+    }
+}
+
+impl Decider {
+    /// Revises the decision, and returns the names that it has visited.
+    pub(crate) fn decide(&mut self, inputs: &Inputs<'_>) -> BTreeSet<String> {
+        let is_initial = !self.has_decided && inputs.recorded.is_none();
+        self.has_decided = true;
+
+        let mut visited = inputs.changed_names.clone();
+        let mut reopened = inputs.changed_names.clone();
+        for claimant in &inputs.changed_objects {
+            for (name, state) in self.states_of(claimant) {
+                if state != State::Claimed {
+                    self.set_state(claimant, &name, None);
+                } else if !inputs.retains(&name, claimant) {
+                    reopened.insert(name.clone());
+                }
+                visited.insert(name);
             }
         }
-    }
+        for (_, request) in inputs.changed_requests() {
+            visited.extend(request.retained_names().cloned());
+        }
+        reopened.extend(visited.intersection(&self.vacated).cloned());
 
-    let mut candidates = candidates(requests, &decision.claims);
-    usage.admit(&mut candidates, NAMESPACE_BYTES_MAX, TOTAL_BYTES_MAX);
-    if matches!(history, History::Unrecorded { .. }) {
-        usage.admit(&mut candidates, usize::MAX, INITIAL_BYTES_MAX);
-    }
-
-    for candidate in candidates {
-        let name = candidate.name.to_string();
-        let claimant = candidate.claimant.clone();
-        if let Err(limit) = candidate.admission {
-            decision.rejected.entry(claimant).or_default().insert(name, limit);
-            continue;
+        let mut previous = Claims::default();
+        for name in &reopened {
+            previous.set(name, self.reopen(name, inputs));
         }
 
-        let certificate_status = certificate_status(&candidate, history, &decision.claims);
-        decision.claims.push(
-            name,
-            Claim {
+        let admitted = self.admit(self.candidates(inputs), is_initial, &mut visited);
+        for Candidate { name, .. } in &admitted {
+            if self.vacated.contains(name) && reopened.insert(name.clone()) {
+                previous.set(name, self.reopen(name, inputs));
+            }
+        }
+        self.add_claims(admitted, inputs, (!is_initial).then_some(&previous));
+
+        for name in &reopened {
+            let mut claims = self.decision.claims.of(name).to_vec();
+            inherit_positions(previous.of(name), &mut claims);
+            self.decision.claims.set(name, claims);
+        }
+        visited
+    }
+
+    fn states_of(&self, claimant: &Claimant) -> Vec<(String, State)> {
+        self.states
+            .range((claimant.clone(), String::new())..)
+            .take_while(|((other, _), _)| other == claimant)
+            .map(|((_, name), state)| (name.clone(), *state))
+            .collect()
+    }
+
+    /// Replaces the state of a request, and withdraws its rejection if it had one.
+    fn set_state(&mut self, claimant: &Claimant, name: &str, state: Option<State>) {
+        let key = (claimant.clone(), name.to_string());
+        let old = match state {
+            Some(state) => self.states.insert(key.clone(), state),
+            None => self.states.remove(&key),
+        };
+
+        if let Some(State::Waiting(priority)) = old {
+            self.decision.rejected.remove_mut(&key);
+            let (claimant, name) = key;
+            self.waiting.remove(&Candidate {
+                priority,
                 claimant,
-                certificate_status,
-            },
-        );
-    }
-
-    if let History::Claims(previous) = history {
-        for (name, claims) in &mut decision.claims.0 {
-            inherit_positions(previous.of(name), claims);
+                name,
+            });
         }
     }
 
-    decision
+    /// Merges the recorded and the decided claims to a name, and keeps those that are still requested.
+    /// Returns all of them.
+    fn reopen(&mut self, name: &str, inputs: &Inputs<'_>) -> Vec<Arc<Claim>> {
+        let recorded = inputs.recorded.map_or(&[][..], |claims| claims.of(name));
+        let decided = self.decision.claims.of(name).to_vec();
+        let claimants: HashSet<&Claimant> = decided.iter().map(|claim| &claim.claimant).collect();
+        // The recorded order comes first, so that an administrator can change it.
+        let merged = first_of_each_object(recorded.iter().chain(&decided));
+
+        self.vacated.remove(name);
+        let mut retained = Vec::new();
+        for (position, claim) in merged.iter().enumerate() {
+            let claimant = &claim.claimant;
+            let was_claimed = claimants.contains(claimant);
+            let is_unchanged = was_claimed && !inputs.changed_objects.contains(claimant);
+
+            if is_unchanged || inputs.retains(name, claimant) {
+                retained.push(claim.clone());
+                if !was_claimed {
+                    self.usage.add(name, claimant);
+                    self.set_state(claimant, name, Some(State::Claimed));
+                }
+                continue;
+            }
+
+            if was_claimed {
+                self.usage.remove(name, claimant);
+                self.set_state(claimant, name, None);
+            }
+            if position < recorded.len() {
+                self.vacated.insert(name.to_string());
+            }
+        }
+
+        self.decision.claims.set(name, retained);
+        merged
+    }
+
+    /// Collects the requests of changed objects that have no claim yet.
+    fn candidates(&self, inputs: &Inputs<'_>) -> Vec<Candidate> {
+        let mut candidates = Vec::new();
+        for (claimant, request) in inputs.changed_requests() {
+            for (name, addresses) in &request.names {
+                let key = (claimant.clone(), name.clone());
+                if !self.states.contains_key(&key) {
+                    let priority = Priority {
+                        lacks_address: addresses.is_empty(),
+                        requested_since: request.requested_since(name),
+                    };
+                    let (claimant, name) = key;
+                    candidates.push(Candidate {
+                        priority,
+                        claimant,
+                        name,
+                    });
+                }
+            }
+        }
+        candidates
+    }
+
+    /// Returns the candidates that stay within the limits, by priority, and rejects the others. Those that
+    /// were rejected earlier compete with them if there is new capacity.
+    fn admit(
+        &mut self,
+        new: Vec<Candidate>,
+        is_initial: bool,
+        visited: &mut BTreeSet<String>,
+    ) -> Vec<Candidate> {
+        let mut candidates: Vec<_> = new.iter().map(|candidate| (candidate, None)).collect();
+        if std::mem::take(&mut self.usage.has_shrunk) {
+            candidates.extend(
+                self.waiting
+                    .iter()
+                    .map(|(candidate, limit)| (candidate, Some(*limit))),
+            );
+        }
+        candidates.sort_by_key(|(candidate, _)| *candidate);
+
+        let mut outcomes = Vec::new();
+        for (candidate, exceeded) in candidates {
+            let outcome = self.usage.admit(candidate, NAMESPACE_BYTES_MAX, TOTAL_BYTES_MAX);
+            if outcome.is_ok() || outcome.err() != exceeded {
+                outcomes.push((candidate.clone(), outcome));
+            }
+        }
+
+        let mut admitted = Vec::new();
+        for (candidate, mut outcome) in outcomes {
+            if is_initial && outcome.is_err() {
+                outcome = self.usage.admit(&candidate, usize::MAX, INITIAL_BYTES_MAX);
+            }
+
+            let Candidate {
+                priority,
+                claimant,
+                name,
+            } = &candidate;
+            visited.insert(name.clone());
+            if let Err(limit) = outcome {
+                self.set_state(claimant, name, Some(State::Waiting(*priority)));
+                self.decision
+                    .rejected
+                    .insert_mut((claimant.clone(), name.clone()), limit);
+                self.waiting.insert(candidate, limit);
+            } else {
+                self.set_state(claimant, name, Some(State::Claimed));
+                admitted.push(candidate);
+            }
+        }
+        admitted
+    }
+
+    /// Appends new claims, and classifies them for certificates. `previous` has the claims to the reopened
+    /// names, including the released ones. It is `None` for the first decision of a cluster.
+    fn add_claims(&mut self, admitted: Vec<Candidate>, inputs: &Inputs<'_>, previous: Option<&Claims>) {
+        let claims = &mut self.decision.claims;
+        let before = claims.clone();
+
+        for Candidate {
+            priority,
+            claimant,
+            name,
+        } in admitted
+        {
+            let namespace = &claimant.key.namespace;
+            let earlier = match previous.map(|previous| previous.of(&name)) {
+                None => claims.of(&name),
+                Some([]) => before.of(&name),
+                Some(reopened) => reopened,
+            };
+
+            let request = inputs.requests.get(&claimant);
+            let is_certified = previous.is_none()
+                && inputs.has_certificates
+                && !priority.lacks_address
+                && request.is_some_and(|request| request.certificate_hosts.contains(&name));
+            let certificate_status = match claims.wildcard_holder(&name) {
+                _ if is_certified => CertificateStatus::Certified,
+                Some(holder)
+                    if holder.key.namespace != *namespace && !precedes_wildcard(earlier, namespace) =>
+                {
+                    CertificateStatus::BelowWildcard
+                }
+                _ => CertificateStatus::Plain,
+            };
+
+            claims.push(
+                &name,
+                Claim {
+                    claimant,
+                    certificate_status,
+                },
+            );
+        }
+    }
 }
 
 /// Gives the position of each released claim to the next claim of the same namespace, so that a namespace can
 /// replace an object without losing the name to other namespaces that are waiting for it.
-fn inherit_positions(previous: &[Claim], claims: &mut [Claim]) {
+fn inherit_positions(previous: &[Arc<Claim>], claims: &mut [Arc<Claim>]) {
     let mut position = 0;
     for claim in previous {
         let namespace = &claim.claimant.key.namespace;
@@ -133,62 +358,12 @@ fn inherit_positions(previous: &[Claim], claims: &mut [Claim]) {
     }
 }
 
-/// Classifies a new claim for certificates. `preceding` holds the claims that precede it.
-fn certificate_status(
-    candidate: &Candidate<'_>,
-    history: History<'_>,
-    preceding: &Claims,
-) -> CertificateStatus {
-    let name = candidate.name;
-    let namespace = &candidate.claimant.key.namespace;
-    let previous = match history {
-        History::Unrecorded { has_certificates } => {
-            if has_certificates && candidate.has_address && candidate.request.certificate_hosts.contains(name)
-            {
-                return CertificateStatus::Certified;
-            }
-            preceding
-        }
-        History::Claims(previous) => previous,
-    };
-
-    let precedes_wildcard = previous.of(name).iter().any(|claim| {
-        claim.claimant.key.namespace == *namespace
+/// Whether a namespace claimed a name before another one claimed the wildcard above it.
+fn precedes_wildcard(claims: &[Arc<Claim>], namespace: &str) -> bool {
+    claims.iter().any(|claim| {
+        claim.claimant.key.namespace == namespace
             && claim.certificate_status != CertificateStatus::BelowWildcard
-    });
-    match preceding.wildcard_holder(name) {
-        Some(holder) if holder.key.namespace != *namespace && !precedes_wildcard => {
-            CertificateStatus::BelowWildcard
-        }
-        _ => CertificateStatus::Plain,
-    }
-}
-
-/// Collects the requests that have no claim yet. Those with an address come first, then the oldest.
-fn candidates<'a>(requests: &'a Requests, claims: &Claims) -> Vec<Candidate<'a>> {
-    let mut candidates = Vec::new();
-
-    for (claimant, request) in requests {
-        for (name, addresses) in &request.names {
-            if claims.find(name, claimant).is_none() {
-                candidates.push(Candidate {
-                    name,
-                    claimant,
-                    request,
-                    has_address: !addresses.is_empty(),
-                    admission: Err(Limit::Cluster),
-                });
-            }
-        }
-    }
-
-    candidates.sort_by_key(|candidate| {
-        (
-            !candidate.has_address,
-            candidate.request.requested_since(candidate.name),
-        )
-    });
-    candidates
+    })
 }
 
 fn is_local(name: &str) -> bool {
@@ -210,35 +385,43 @@ impl Usage {
         self.bytes += bytes;
     }
 
-    /// Accepts the remaining candidates that stay within the limits.
+    fn remove(&mut self, name: &str, claimant: &Claimant) {
+        let bytes = claimant.stored_bytes(name);
+        self.bytes -= bytes;
+        self.has_shrunk = true;
+
+        if let Some(namespace) = self.by_namespace.get_mut(&claimant.key.namespace) {
+            namespace.local_names -= usize::from(is_local(name));
+            namespace.bytes -= bytes;
+            if namespace.bytes == 0 {
+                self.by_namespace.remove(&claimant.key.namespace);
+            }
+        }
+    }
+
+    /// Adds a candidate if it stays within the limits.
     fn admit(
         &mut self,
-        candidates: &mut [Candidate<'_>],
+        Candidate { claimant, name, .. }: &Candidate,
         namespace_bytes_max: usize,
         total_bytes_max: usize,
-    ) {
-        for candidate in candidates
-            .iter_mut()
-            .filter(|candidate| candidate.admission.is_err())
-        {
-            let bytes = candidate.claimant.stored_bytes(candidate.name);
-            let namespace = self
-                .by_namespace
-                .get(&candidate.claimant.key.namespace)
-                .copied()
-                .unwrap_or_default();
+    ) -> Result<(), Limit> {
+        let bytes = claimant.stored_bytes(name);
+        let namespace = self
+            .by_namespace
+            .get(&claimant.key.namespace)
+            .copied()
+            .unwrap_or_default();
 
-            candidate.admission =
-                if is_local(candidate.name) && namespace.local_names >= LOCAL_NAMES_PER_NAMESPACE_MAX {
-                    Err(Limit::LocalNames)
-                } else if namespace.bytes + bytes > namespace_bytes_max {
-                    Err(Limit::Namespace)
-                } else if self.bytes + bytes > total_bytes_max {
-                    Err(Limit::Cluster)
-                } else {
-                    self.add(candidate.name, candidate.claimant);
-                    Ok(())
-                };
+        if is_local(name) && namespace.local_names >= LOCAL_NAMES_PER_NAMESPACE_MAX {
+            Err(Limit::LocalNames)
+        } else if namespace.bytes + bytes > namespace_bytes_max {
+            Err(Limit::Namespace)
+        } else if self.bytes + bytes > total_bytes_max {
+            Err(Limit::Cluster)
+        } else {
+            self.add(name, claimant);
+            Ok(())
         }
     }
 }

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `view` | the names that Services, Ingresses, Gateways, ListenerSets and routes request |
 //! | `claims` | the claims to each name in their order, and their stored form |
-//! | `decide` | the next claims, from the previous ones and the requests. Pure |
+//! | `decide` | the next claims, from the previous ones and the changed requests. Pure |
 //! | `order` | reads the stored claims, for the ingress, which has its own view of the objects |
 //! | `tracker` | consumes the watches, and reports the holder of a name to LAN names and ACME |
 //! | `recorder` | stores the claims; it runs with the controllers |

@@ -1,3 +1,5 @@
+mod incremental;
+
 use std::sync::Arc;
 
 use k8s_openapi::serde::de::DeserializeOwned;
@@ -31,6 +33,11 @@ impl Cluster {
     fn tracker(&self) -> Tracker {
         let mut tracker = Tracker::default();
         tracker.has_certificates = self.has_certificates;
+        self.relist(&mut tracker);
+        tracker
+    }
+
+    fn relist(&self, tracker: &mut Tracker) {
         for event in [
             ViewEvent::Namespace(self.list("Namespace")),
             ViewEvent::Service(self.list("Service")),
@@ -55,7 +62,6 @@ impl Cluster {
         tracker.observe(Event(Source::Record(Change::Reset(maps.collect()))));
 
         assert!(tracker.is_synced());
-        tracker
     }
 
     /// Records the claims, and returns the holders that a node then computes.

@@ -5,14 +5,15 @@ use std::net::IpAddr;
 
 use futures::StreamExt as _;
 use kube::api::DynamicObject;
+use svcnet_model::read::config_map;
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::{CONFIG_MAP_NAMES, NAMESPACE_SYSTEM};
 use svcnet_runtime::controller::changes;
 use svcnet_runtime::{Change, Index, Informers};
 
-use crate::claims::{CertificateStatus, Claimant, Claims, Kind};
-use crate::decide::{Decision, History, Limit, decide};
-use crate::order::ClaimOrder;
+use crate::claims::{CertificateStatus, Claimant, Claims, Kind, StoredClaims};
+use crate::decide::{Decider, Decision, Inputs, Limit};
+use crate::order::{ClaimOrder, KEY};
 use crate::view::{self, Request, Requests, View};
 
 /// A change for [`Tracker::observe`].
@@ -26,11 +27,20 @@ pub(crate) enum Source {
 #[derive(Debug, Default)]
 pub struct Tracker {
     view: View,
-    records: Index<Record>,
-    /// The result of the last decision, which may not be recorded yet.
-    last_claims: Option<Claims>,
+    records: Index<RawRecord>,
+    is_record_changed: bool,
+    /// The recorded claims as of the last update.
+    recorded: StoredClaims,
+    decider: Decider,
     /// Whether ACME has ordered certificates in this cluster.
     pub(crate) has_certificates: bool,
+}
+
+/// The ConfigMap, before it is parsed.
+#[derive(Debug, PartialEq)]
+struct RawRecord {
+    version: Option<String>,
+    text: String,
 }
 
 /// The content of the ConfigMap.
@@ -46,6 +56,7 @@ pub struct Holders {
     requests: Requests,
     pub(crate) record: Option<Record>,
     pub(crate) decision: Decision,
+    changed: BTreeSet<String>,
 }
 
 /// Why an object does not get a name.
@@ -73,7 +84,11 @@ impl Tracker {
         let was_synced = self.is_synced();
         let is_changed = match event.0 {
             Source::View(event) => self.view.observe(event),
-            Source::Record(change) => !self.records.take(change, |map| Some(Record::of(map))).is_empty(),
+            Source::Record(change) => {
+                let updates = self.records.take(change, |map| Some(RawRecord::of(map)));
+                self.is_record_changed |= !updates.is_empty();
+                !updates.is_empty()
+            }
         };
 
         is_changed || !was_synced
@@ -81,45 +96,42 @@ impl Tracker {
 
     /// Decides the requests that have changed since the last call. The tracker must be synced.
     pub fn update(&mut self) -> Holders {
-        let record = self
+        let raw = self
             .records
-            .get(&ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_NAMES))
-            .cloned();
+            .get(&ObjectKey::new(NAMESPACE_SYSTEM, CONFIG_MAP_NAMES));
+        let mut changed_names = BTreeSet::new();
+        if std::mem::take(&mut self.is_record_changed) {
+            changed_names.extend(self.recorded.update(raw.map_or("", |raw| &raw.text)));
+        }
+        let record = raw.map(|raw| Record {
+            version: raw.version.clone(),
+            claims: self.recorded.claims.clone(),
+        });
 
-        let previous = match (&record, self.last_claims.take()) {
-            // The recorded order comes first, so that an administrator can change it.
-            (Some(record), last_claims) => {
-                let mut claims = record.claims.clone();
-                for (name, claim) in last_claims.iter().flat_map(Claims::iter) {
-                    claims.push_if_absent(name, claim.clone());
-                }
-                Some(claims)
-            }
-            (None, last_claims) => last_claims,
-        };
-
-        let unrecorded = History::Unrecorded {
+        let changed_objects = self.view.refresh();
+        let changed = self.decider.decide(&Inputs {
+            recorded: record.as_ref().map(|record| &record.claims),
+            requests: &self.view.requests,
+            is_unknown: &|claimant| self.view.is_unknown(claimant),
             has_certificates: self.has_certificates,
-        };
-        let history = previous.as_ref().map_or(unrecorded, History::Claims);
-
-        let requests = self.view.requests();
-        let decision = decide(history, &requests, |claimant| self.view.is_unknown(claimant));
-        self.last_claims = Some(decision.claims.clone());
+            changed_objects,
+            changed_names,
+        });
 
         Holders {
-            requests,
+            requests: self.view.requests.clone(),
             record,
-            decision,
+            decision: self.decider.decision.clone(),
+            changed,
         }
     }
 }
 
-impl Record {
+impl RawRecord {
     fn of(map: &DynamicObject) -> Self {
         Self {
             version: map.metadata.resource_version.clone(),
-            claims: ClaimOrder::of(map).0,
+            text: config_map::entry(&map.data, KEY).to_string(),
         }
     }
 }
@@ -131,21 +143,27 @@ impl Holders {
         self.record.is_some()
     }
 
+    /// The names whose claims or addresses may differ from those of the previous snapshot. If
+    /// [`Self::is_recorded`] differs, any name may.
+    pub fn changed(&self) -> impl Iterator<Item = &str> {
+        self.changed.iter().map(String::as_str)
+    }
+
     pub fn requests(&self) -> impl Iterator<Item = (&Claimant, &Request)> {
         self.requests.iter()
     }
 
     /// The names that resolve, each with its object and addresses.
     pub fn published(&self) -> impl Iterator<Item = (&str, &Claimant, &BTreeSet<IpAddr>)> {
-        self.claims().0.keys().filter_map(|name| {
+        self.claims().names().filter_map(|name| {
             let (claimant, addresses) = self.resolve(name)?;
-            Some((name.as_str(), claimant, addresses))
+            Some((name, claimant, addresses))
         })
     }
 
     /// All names that have a holder, with or without addresses.
     pub fn held(&self) -> impl Iterator<Item = &str> {
-        self.claims().0.keys().map(String::as_str)
+        self.claims().names()
     }
 
     /// Whether the name resolves to the object's addresses. Objects with the same addresses share a name.
@@ -206,11 +224,7 @@ impl Holders {
             return Ok(&first.claimant);
         }
 
-        let limit = self
-            .decision
-            .rejected
-            .get(claimant)
-            .and_then(|names| names.get(name));
+        let limit = self.decision.rejected.get(&(claimant.clone(), name.to_string()));
         Err(limit.map_or(Refusal::Pending, |limit| Refusal::Limit(*limit)))
     }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
 use svcnet_handover::{Handover, Part};
@@ -21,9 +22,13 @@ use svcnet_runtime::controller::Events;
 use svcnet_runtime::events::Recorder;
 use svcnet_runtime::{Context, await_or_pending};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use crate::view::{Event, NameService, Names, View};
 pub use crate::zone::ZoneName;
+
+/// Publishing visits all names, so the changes of this period are published together.
+const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -118,13 +123,25 @@ async fn watch_names(
 ) {
     let mut view = View::default();
     let mut reported = BTreeSet::new();
-    while let Some(event) = events.next().await {
-        let mut is_changed = view.observe(event, node) || names.borrow().is_none();
-        while let Some(Some(event)) = events.next().now_or_never() {
-            is_changed |= view.observe(event, node);
+    let mut publish_at = Instant::now();
+
+    loop {
+        tokio::select! {
+            event = events.next() => {
+                let Some(event) = event else { return };
+                let mut is_changed = view.observe(event, node);
+                while let Some(Some(event)) = events.next().now_or_never() {
+                    is_changed |= view.observe(event, node);
+                }
+                if is_changed && view.is_synced() {
+                    view.update(|name| config.service_of(name).is_some());
+                }
+            }
+            () = sleep_until(publish_at), if view.is_outdated() => {}
         }
 
-        if is_changed && view.is_synced() {
+        if view.is_outdated() && publish_at <= Instant::now() {
+            publish_at = Instant::now() + PUBLISH_INTERVAL_MIN;
             let new = view.names(|name| config.service_of(name));
             reported = record_refusals(&new, &reported, recorder);
             let new = Some(Arc::new(new));

@@ -61,6 +61,9 @@ pub(crate) enum Event {
 pub(crate) struct View {
     node_addresses: Option<Vec<IpAddr>>,
     tracker: Tracker,
+    holders: Holders,
+    /// Whether [`Self::names`] may differ from its last result.
+    is_outdated: bool,
 }
 
 pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
@@ -86,15 +89,29 @@ impl View {
                 let addresses = Some(node::internal_ips(own_node).collect());
                 let differs = self.node_addresses != addresses;
                 self.node_addresses = addresses;
+                self.is_outdated |= differs;
                 differs
             }
             Event::Names(event) => self.tracker.observe(event),
         }
     }
 
+    /// Decides the observed changes. `is_served` returns whether this node publishes a name.
+    pub(crate) fn update(&mut self, is_served: impl Fn(&str) -> bool) {
+        let holders = self.tracker.update();
+        self.is_outdated |=
+            holders.is_recorded() != self.holders.is_recorded() || holders.changed().any(is_served);
+        self.holders = holders;
+    }
+
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_outdated && self.is_synced()
+    }
+
     /// Computes the names to publish. `service_of` returns how this node publishes a name, if it does.
     pub(crate) fn names(&mut self, service_of: impl Fn(&str) -> Option<NameService>) -> Names {
-        let holders = self.tracker.update();
+        self.is_outdated = false;
+        let holders = &self.holders;
         let mut entries = BTreeMap::new();
         for (name, claimant, addresses) in holders.published() {
             let entry = Entry {
@@ -115,7 +132,7 @@ impl View {
         Names {
             without_addresses,
             entries,
-            refused: refused_names(&holders, service_of),
+            refused: refused_names(holders, service_of),
             node_addresses: self.node_addresses.clone().unwrap_or_default(),
         }
     }

@@ -9,12 +9,13 @@ use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Service};
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::DynamicObject;
+use rpds::RedBlackTreeMapSync;
 use svcnet_model::acme;
 use svcnet_model::read::{ingress, service};
 use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::GROUP_GATEWAY;
 use svcnet_runtime::controller::{Events, changes};
-use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope};
+use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, Update};
 
 use self::gateway::{Gateway, ListenerSet, Parents, Route};
 use crate::claims::{Claimant, Kind};
@@ -38,7 +39,7 @@ pub(crate) const ROUTES: [(Kind, &str); 3] = [
     (Kind::TlsRoute, "tlsroutes"),
 ];
 
-pub(crate) type Requests = BTreeMap<Claimant, Request>;
+pub(crate) type Requests = RedBlackTreeMapSync<Claimant, Request>;
 
 /// What one object requests.
 #[derive(Debug, Clone, PartialEq)]
@@ -79,6 +80,12 @@ pub(crate) struct View {
     gateways: Index<Gateway>,
     listener_sets: Index<ListenerSet>,
     routes: [Index<Route>; ROUTES.len()],
+    /// The requests as of the last [`Self::refresh`].
+    pub(crate) requests: Requests,
+    /// The objects whose requests may differ from those.
+    stale: BTreeSet<Claimant>,
+    /// Whether a Gateway or ListenerSet has changed, on which any route may depend.
+    has_changed_parent: bool,
 }
 
 pub(crate) fn subscribe(informers: &Informers) -> Events<Event> {
@@ -131,21 +138,58 @@ impl View {
 
     /// Returns whether the requests may have changed.
     pub(crate) fn observe(&mut self, event: Event) -> bool {
-        let updates = match event {
-            Event::Namespace(change) => self
-                .namespaces
-                .take(change, |namespace| namespace.metadata.labels.clone())
-                .len(),
-            Event::Service(change) => self.services.take(change, Request::of_service).len(),
-            Event::Ingress(change) => self.ingresses.take(change, Request::of_ingress).len(),
-            Event::Gateway(change) => self
-                .gateways
-                .take(change, |gateway| Some(Gateway::of(gateway)))
-                .len(),
-            Event::ListenerSet(change) => self.listener_sets.take(change, ListenerSet::of).len(),
-            Event::Route(index, change) => self.routes[index].take(change, Route::of).len(),
-        };
-        updates > 0
+        match event {
+            Event::Namespace(change) => {
+                let updates = self
+                    .namespaces
+                    .take(change, |namespace| namespace.metadata.labels.clone());
+                for update in &updates {
+                    self.mark_routes_in(&update.key.name);
+                }
+                !updates.is_empty()
+            }
+            Event::Service(change) => {
+                let updates = self.services.take(change, Request::of_service);
+                self.mark(Kind::Service, updates)
+            }
+            Event::Ingress(change) => {
+                let updates = self.ingresses.take(change, Request::of_ingress);
+                self.mark(Kind::Ingress, updates)
+            }
+            Event::Gateway(change) => {
+                let updates = self.gateways.take(change, |gateway| Some(Gateway::of(gateway)));
+                self.mark(Kind::Gateway, updates)
+            }
+            Event::ListenerSet(change) => {
+                let updates = self.listener_sets.take(change, ListenerSet::of);
+                self.mark(Kind::ListenerSet, updates)
+            }
+            Event::Route(index, change) => {
+                let (kind, _) = ROUTES[index];
+                let updates = self.routes[index].take(change, Route::of);
+                self.mark(kind, updates)
+            }
+        }
+    }
+
+    /// Marks the updated objects as stale, and returns whether there are any.
+    fn mark<V>(&mut self, kind: Kind, updates: Vec<Update<V>>) -> bool {
+        let is_changed = !updates.is_empty();
+        self.has_changed_parent |= is_changed && matches!(kind, Kind::Gateway | Kind::ListenerSet);
+        self.stale
+            .extend(updates.into_iter().map(|update| Claimant::new(kind, update.key)));
+        is_changed
+    }
+
+    fn mark_routes_in(&mut self, namespace: &str) {
+        for (kind, _) in ROUTES {
+            let routes = self
+                .requests
+                .range(Claimant::new(kind, ObjectKey::new(namespace, ""))..)
+                .map(|(route, _)| route)
+                .take_while(|route| route.kind == kind && route.key.namespace == namespace);
+            self.stale.extend(routes.cloned());
+        }
     }
 
     /// Whether the object exists, but cannot be decoded. Gateway API objects are untyped, so they always
@@ -158,39 +202,42 @@ impl View {
         }
     }
 
-    pub(crate) fn requests(&self) -> Requests {
-        let mut requests = Requests::new();
-        for (kind, index) in [(Kind::Service, &self.services), (Kind::Ingress, &self.ingresses)] {
-            for (key, request) in index.iter() {
-                requests.insert(Claimant::new(kind, key.clone()), request.clone());
+    /// Updates the stale requests, and returns the objects whose requests have changed.
+    pub(crate) fn refresh(&mut self) -> BTreeSet<Claimant> {
+        let mut changed = std::mem::take(&mut self.stale);
+        if std::mem::take(&mut self.has_changed_parent) {
+            changed.extend(self.requests.keys().cloned());
+        }
+
+        changed.retain(|claimant| {
+            match self.request(claimant) {
+                Some(request) if self.requests.get(claimant) == Some(&request) => return false,
+                Some(request) => self.requests.insert_mut(claimant.clone(), request),
+                // An undecodable object has claims, but no request.
+                None => _ = self.requests.remove_mut(claimant),
             }
-        }
+            true
+        });
+        changed
+    }
 
-        for (key, gateway) in self.gateways.iter() {
-            requests.insert(Claimant::new(Kind::Gateway, key.clone()), gateway.request.clone());
-        }
-
-        for (key, set) in self.listener_sets.iter() {
-            requests.insert(
-                Claimant::new(Kind::ListenerSet, key.clone()),
-                set.request(&self.gateways),
-            );
-        }
-
-        let parents = Parents {
-            gateways: &self.gateways,
-            listener_sets: &self.listener_sets,
-        };
-        for ((kind, _), index) in ROUTES.into_iter().zip(&self.routes) {
-            for (key, route) in index.iter() {
-                let claimant = Claimant::new(kind, key.clone());
+    fn request(&self, claimant: &Claimant) -> Option<Request> {
+        let key = &claimant.key;
+        match claimant.kind {
+            Kind::Service => self.services.get(key).cloned(),
+            Kind::Ingress => self.ingresses.get(key).cloned(),
+            Kind::Gateway => Some(self.gateways.get(key)?.request.clone()),
+            Kind::ListenerSet => Some(self.listener_sets.get(key)?.request(&self.gateways)),
+            Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute => {
+                let index = ROUTES.iter().position(|(kind, _)| *kind == claimant.kind)?;
                 let labels = self.namespaces.get(&ObjectKey::new("", &key.namespace));
-                let request = route.request(&claimant, labels, parents);
-                requests.insert(claimant, request);
+                let parents = Parents {
+                    gateways: &self.gateways,
+                    listener_sets: &self.listener_sets,
+                };
+                Some(self.routes[index].get(key)?.request(claimant, labels, parents))
             }
         }
-
-        requests
     }
 }
 
@@ -233,6 +280,11 @@ impl Request {
     /// Whether the object keeps an existing claim to the name.
     pub(crate) fn retains_claim(&self, name: &str) -> bool {
         self.names.contains_key(name) || self.referenced_hosts.contains(name)
+    }
+
+    /// The names for which [`Self::retains_claim`] is true.
+    pub(crate) fn retained_names(&self) -> impl Iterator<Item = &String> {
+        self.names.keys().chain(&self.referenced_hosts)
     }
 
     fn new(meta: &ObjectMeta) -> Self {
