@@ -8,6 +8,7 @@
 //! | [`routing`] | the routing table, and the lookup of a request in it |
 //! | [`dataplane`] | listeners, backend connections, and the handling of each request |
 //! | [`nginx`] | parses the annotations, snippets and ConfigMap of ingress-nginx |
+//! | `relation` | the collections for the indexes of incremental updates |
 //! | [`view`] | the relevant fields of the watched objects |
 //! | `converted` | converts watched objects for the view, on a blocking thread |
 //! | [`gateway`] | the Gateway API: route attachment, table entries and conditions |
@@ -28,6 +29,7 @@ pub mod fuzzing;
 pub mod gateway;
 pub mod inspect;
 pub mod nginx;
+mod relation;
 mod role;
 pub mod routing;
 mod status;

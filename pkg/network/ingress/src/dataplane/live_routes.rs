@@ -7,6 +7,7 @@ use std::sync::Arc;
 use foldhash::fast::{FixedState, RandomState};
 use svcnet_model::types::ObjectKey;
 
+use crate::routing::table::host_routes::HostRoutes;
 use crate::routing::table::{Backend, Name, Route, Table};
 
 /// Identifies a route and the backend that a request was sent to, across tables.
@@ -51,7 +52,7 @@ impl<'t> LiveRoutes<'t> {
 
         let port_routes = table.ports.values().map(|port| &port.routes);
         for routes in port_routes.chain([&*table.gateway, &table.shared.routes]) {
-            for route in routes.by_hostname.values().flatten() {
+            for route in routes.by_hostname.values().flat_map(HostRoutes::iter) {
                 self.add(route);
             }
         }

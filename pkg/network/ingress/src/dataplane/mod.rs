@@ -339,10 +339,17 @@ impl Worker {
         let mut endpoints = self.shared.endpoints.load_full();
 
         let cleanup = async {
+            let mut deadline = tokio::time::Instant::now() + CLEANUP_INTERVAL;
             loop {
                 // This fails only if there is no sender, and `self` holds one.
-                _ = tokio::time::timeout(CLEANUP_INTERVAL, changes.changed()).await;
+                _ = tokio::time::timeout_at(deadline, changes.changed()).await;
                 let next = self.shared.endpoints.load_full();
+                let now = tokio::time::Instant::now();
+                if now < deadline && Arc::ptr_eq(&next, &endpoints) {
+                    continue;
+                }
+
+                deadline = now + CLEANUP_INTERVAL;
                 self.pool.close_stale(&next, &endpoints);
                 self.shared.auth_cache.remove_expired();
                 endpoints = next;

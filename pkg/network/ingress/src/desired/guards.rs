@@ -138,7 +138,7 @@ impl Builder<'_> {
             }
         }
 
-        if let Some(route) = &mut self.table.fallback {
+        if let Some(route) = &mut self.fallback {
             let settings = route.settings.clone();
             route.add_guards(&[&settings], defaults);
         }

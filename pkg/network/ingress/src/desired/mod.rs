@@ -1,11 +1,17 @@
 //! Builds the routing table from the watched objects, and lists the problems of each Ingress.
 
 mod access;
-mod entrances;
+mod changes;
+mod endpoints;
 mod guards;
 mod headers;
 mod implied_patterns;
+mod ingress_index;
 pub mod problem;
+mod table_state;
+#[cfg(test)]
+mod tests;
+mod tls_hosts;
 mod unapplied;
 mod update;
 
@@ -19,19 +25,23 @@ use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 
 use crate::desired::problem::Problem;
-use crate::gateway;
-use crate::gateway::tls_conflicts::OverriddenPassthrough;
+use crate::desired::table_state::TableState;
+use crate::desired::tls_hosts::{CertificateOffer, CertificateRank};
+use crate::gateway::index::RouteIndex;
+use crate::gateway::layout::Fingerprint;
 use crate::nginx::annotations::{Effect, Finding, is_snippet};
+use crate::relation::Relation;
 use crate::routing::certificate::wildcard;
 use crate::routing::path::PathMatch;
 use crate::routing::rules::Access;
 use crate::routing::settings::Settings;
 use crate::routing::table::{Backend, Canary, Destination, Host, Mirror, Name, Route, Table};
 use crate::view::backends::Backends;
+use crate::view::service_index::ServiceIndex;
 use crate::view::{BackendRef, Ingress, PathType, Rule, Tls, View};
 
+pub use changes::Changes;
 pub(crate) use headers::missing_headers;
-pub use update::Changes;
 
 #[derive(Debug, Default)]
 pub struct Desired {
@@ -41,13 +51,18 @@ pub struct Desired {
     pub(crate) entrances: BTreeMap<String, Arc<Table>>,
     /// The problems of each Ingress that svcnet serves, at any entrance.
     pub problems: BTreeMap<ObjectKey, Vec<Problem>>,
-    /// The number of [`Desired::update`] calls since the last full rebuild.
-    updates: usize,
-    /// The peak number of served Ingresses since the last full rebuild.
-    served_max: usize,
+    pub(crate) services: ServiceIndex,
+    pub(crate) routes: RouteIndex,
+    /// The BackendTLSPolicies of each Service.
+    tls_policies: Relation<ObjectKey, ObjectKey>,
+    /// The origins of the entries of `table`, and of those of each of the `entrances`.
+    state: TableState,
+    entrance_states: Vec<TableState>,
+    /// The listeners for which the table was built; `None` before the first update.
+    layout: Option<Fingerprint>,
     /// The Gateways that hold ports of this node.
     port_holders: Vec<ForwardedPort>,
-    /// The order of the claims to hosts, for the next update.
+    /// The order of the claims to hosts.
     pub(crate) order: Arc<ClaimOrder>,
 }
 
@@ -59,6 +74,7 @@ struct Claim {
     path: String,
 }
 
+/// Builds the hosts of some Ingresses, which must include all that share a host with one of them.
 struct Builder<'v> {
     view: &'v View,
     backends: Backends<'v>,
@@ -66,7 +82,13 @@ struct Builder<'v> {
     /// The index of the route that holds each claim.
     claims: HashMap<Claim, usize>,
     names: HashMap<String, Name>,
-    table: Table,
+    fallback: Option<Route>,
+    default_backend: Option<Arc<Backend>>,
+    /// The backends of the hosts with `ssl-passthrough`.
+    passthrough: HashMap<String, Arc<Backend>>,
+    /// The certificates and the backends of each Ingress.
+    certificates: HashMap<&'v ObjectKey, Vec<CertificateOffer>>,
+    used: HashMap<&'v ObjectKey, Vec<Arc<Backend>>>,
     problems: BTreeMap<ObjectKey, Vec<Problem>>,
     /// The access rules for Ingresses that have none of their own.
     default_access: Access,
@@ -79,42 +101,12 @@ pub fn desired(view: &View) -> Desired {
 
 /// Like [`desired`], but `order` decides between routes and Ingresses that have the same host.
 pub fn desired_with_claims(view: &View, order: Arc<ClaimOrder>) -> Desired {
-    desired_on_node(view, Vec::new(), order)
-}
-
-fn desired_on_node(view: &View, port_holders: Vec<ForwardedPort>, order: Arc<ClaimOrder>) -> Desired {
-    let mut builder = Builder::new(view);
-    builder.add_all(&served_ingresses(view, None, view.ingresses.iter()));
-
-    let overridden = gateway::desired::add(
-        view,
-        &port_holders,
-        &order,
-        &mut builder.backends,
-        &mut builder.table,
-    );
-
-    for OverriddenPassthrough {
-        ingress,
-        host,
-        reason,
-    } in overridden
-    {
-        builder.report(&ingress, Problem::NoPassthrough { host, reason });
-    }
-
-    builder.table.names.extend(builder.names);
-    builder.table.endpoints = Arc::new(builder.backends.addresses());
-
-    Desired {
-        entrances: entrances::tables(view, &mut builder.problems),
-        table: Arc::new(builder.table),
-        problems: builder.problems,
-        updates: 0,
-        served_max: 0,
-        port_holders,
+    let mut desired = Desired {
         order,
-    }
+        ..Desired::default()
+    };
+    desired.update(view, &Changes::all());
+    desired
 }
 
 type IngressEntry<'v> = (&'v ObjectKey, &'v Ingress);
@@ -149,17 +141,18 @@ fn refused_annotations(ingress: &Ingress, snippets: bool) -> Vec<Problem> {
 }
 
 impl<'v> Builder<'v> {
-    fn new(view: &'v View) -> Self {
+    fn new(view: &'v View, services: &'v mut ServiceIndex) -> Self {
         Self {
             view,
-            backends: Backends::new(view),
+            backends: Backends::new(view, services),
             hosts: HashMap::new(),
             claims: HashMap::new(),
             names: HashMap::new(),
-            table: Table {
-                defaults: headers::defaults_with_global_headers(view),
-                ..Table::default()
-            },
+            fallback: None,
+            default_backend: None,
+            passthrough: HashMap::new(),
+            certificates: HashMap::new(),
+            used: HashMap::new(),
             problems: BTreeMap::new(),
             default_access: guards::source_ranges(&Settings::default(), &view.defaults.restrictions),
         }
@@ -178,19 +171,28 @@ impl<'v> Builder<'v> {
             .partition(|(_, ingress)| ingress.annotations.settings.canary.enabled);
         for (key, ingress) in &primaries {
             self.add(key, ingress);
+            self.record_backends(key);
         }
         for (key, ingress) in &canaries {
             self.add_canary(key, ingress);
+            self.record_backends(key);
         }
 
         self.add_implied_patterns();
         self.add_client_auth(&primaries);
         self.add_guards(&primaries);
         self.close_for_unapplied_directives();
-        self.add_default_service();
         self.add_passthrough(&primaries);
+        self.add_default_service();
         self.add_certificates(&primaries);
         self.add_names(&primaries);
+    }
+
+    fn record_backends(&mut self, ingress: &'v ObjectKey) {
+        self.used
+            .entry(ingress)
+            .or_default()
+            .extend(self.backends.take_used());
     }
 
     fn report(&mut self, ingress: &ObjectKey, problem: Problem) {
@@ -230,7 +232,7 @@ impl<'v> Builder<'v> {
         if ingress.rules.is_empty()
             && let Some(backend) = fallback
         {
-            match &self.table.fallback {
+            match &self.fallback {
                 Some(other) => problems.push(Problem::Taken {
                     host: String::new(),
                     path: String::new(),
@@ -238,7 +240,7 @@ impl<'v> Builder<'v> {
                 }),
                 None => {
                     let route = self.route(&base_route, "", "", PathMatch::Fallback, backend);
-                    self.table.fallback = Some(route);
+                    self.fallback = Some(route);
                 }
             }
         }
@@ -379,14 +381,14 @@ impl<'v> Builder<'v> {
         };
 
         let backend = self.backends.first_port(key);
-        self.table.default_backend = Some(backend.clone());
-        if self.table.fallback.is_none() {
-            self.table.fallback = Some(Route::new(ObjectKey::new("", ""), Arc::default(), backend));
+        self.default_backend = Some(backend.clone());
+        if self.fallback.is_none() {
+            self.fallback = Some(Route::new(ObjectKey::new("", ""), Arc::default(), backend));
         }
     }
 
     /// A TLS connection has no path: the backend of `/` gets all connections to the host.
-    fn add_passthrough(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
+    fn add_passthrough(&mut self, ingresses: &[IngressEntry<'v>]) {
         if !self.view.defaults.ssl_passthrough {
             return;
         }
@@ -398,7 +400,8 @@ impl<'v> Builder<'v> {
             for rule in ingress.rules.iter().filter(|rule| !rule.host.is_empty()) {
                 match self.passthrough(key, ingress, rule) {
                     Ok(backend) => {
-                        Arc::make_mut(&mut self.table.passthrough).add_ingress(&rule.host, backend);
+                        self.passthrough.entry(rule.host.clone()).or_insert(backend);
+                        self.record_backends(key);
                     }
                     Err(error) => {
                         let problem = Problem::NoPassthrough {
@@ -443,10 +446,10 @@ impl<'v> Builder<'v> {
         Ok(self.backends.get(&key.namespace, &root.backend))
     }
 
-    /// Assigns certificates by the hosts of `tls` entries first, then by the names in the certificates.
-    fn add_certificates(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
-        let mut loaded = Vec::new();
+    /// Offers each certificate for the hosts of its `tls` entry, and for its own names.
+    fn add_certificates(&mut self, ingresses: &[IngressEntry<'v>]) {
         for (key, ingress) in ingresses {
+            let mut offers = Vec::new();
             for tls in ingress.tls.iter().filter(|tls| !tls.secret.is_empty()) {
                 let secret = self
                     .view
@@ -464,27 +467,33 @@ impl<'v> Builder<'v> {
                     }
                 };
 
+                let mut offer = |host: &str, is_implied| {
+                    let rank = CertificateRank {
+                        is_implied,
+                        created: ingress.created,
+                        ingress: (*key).clone(),
+                        index: offers.len(),
+                    };
+                    offers.push(CertificateOffer {
+                        host: host.to_string(),
+                        rank,
+                        certificate: certificate.clone(),
+                    });
+                };
                 for host in &tls.hosts {
                     if certificate.covers(host) {
-                        Arc::make_mut(&mut self.table.certificates)
-                            .entry(host.clone())
-                            .or_insert_with(|| certificate.clone());
+                        offer(host, false);
                     } else {
                         let reason = format!("it is for {}, not for {host}", certificate.names.join(", "));
                         self.report(key, tls.problem(reason));
                     }
                 }
 
-                loaded.push(certificate);
+                for name in &certificate.names {
+                    offer(name, true);
+                }
             }
-        }
-
-        for certificate in loaded {
-            for name in &certificate.names {
-                Arc::make_mut(&mut self.table.certificates)
-                    .entry(name.clone())
-                    .or_insert_with(|| certificate.clone());
-            }
+            self.certificates.insert(key, offers);
         }
     }
 

@@ -19,7 +19,7 @@ impl Builder<'_> {
     pub(super) fn close_for_unapplied_directives(&mut self) {
         let mut reported = BTreeSet::new();
         let routes = self.hosts.values_mut().flat_map(|host| &mut host.routes);
-        for route in routes.chain(&mut self.table.fallback) {
+        for route in routes.chain(&mut self.fallback) {
             let Some(guards) = route.guards.clone() else {
                 continue;
             };

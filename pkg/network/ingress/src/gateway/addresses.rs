@@ -7,7 +7,7 @@
 use svcnet_model::types::ObjectKey;
 
 use super::attach::{Attachments, GatewayListener};
-use super::ports::{GatewayPorts, service, service_key, uses_nodes};
+use super::ports::{GatewayPorts, service, service_key};
 use super::services::{Reach, ServingNode, keeps_shared_address};
 use crate::view::View;
 use crate::view::gateway::{Gateway, Object};
@@ -31,7 +31,7 @@ impl AddressResolver<'_> {
                 self.ingress_addresses(key, &gateway.spec)
             }
             None => Reach::default(),
-            Some(service) if uses_nodes(self.view, service) => self.node_addresses(key),
+            Some(service) if self.ports.uses_nodes(service) => self.node_addresses(key),
             Some(service) => Reach {
                 addresses: service.external.clone(),
                 obstacle: None,
@@ -166,7 +166,7 @@ impl AddressResolver<'_> {
         }
 
         match service(self.view, gateway_listener.gateway) {
-            Some(service) => uses_nodes(self.view, service) && !self.is_served(node, gateway_listener),
+            Some(service) => self.ports.uses_nodes(service) && !self.is_served(node, gateway_listener),
             // A node without port 80 can have the address of the ingress only through the ingress's Service.
             None => {
                 let (_, port) = gateway_listener.listener.socket();

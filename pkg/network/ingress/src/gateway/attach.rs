@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use svcnet_model::types::ObjectKey;
-use svcnet_names::ClaimOrder;
 
 use super::desired::certificate;
 use super::mutual_tls::client_auth;
 use super::ports::shares_address;
-use super::set_claims::{self, SetListeners};
+use super::set_claims::SetListeners;
 pub use crate::compat::gateway_attach::*;
 use crate::routing::certificate::Certificate;
 use crate::routing::client_auth::ClientAuth;
@@ -129,48 +128,42 @@ pub enum Rejection {
 }
 
 pub fn attach(cluster: &view::View) -> Attachments<'_> {
-    attach_without(cluster, &SetListeners::new())
+    let mut attached = listeners(cluster);
+    attached.add_routes(&cluster.gateway, cluster.gateway.routes());
+    attached
 }
 
-/// Like [`attach`], but `order` decides between namespaces that want a hostname. The ports are the same.
-pub(crate) fn attach_with_claims<'v>(cluster: &'v view::View, order: &ClaimOrder) -> Attachments<'v> {
-    let by_age = attach(cluster);
-    let displaced = set_claims::displaced(&by_age, order);
-    if displaced.is_empty() {
-        return by_age;
-    }
-    attach_without(cluster, &displaced)
-}
-
-fn attach_without<'v>(cluster: &'v view::View, displaced: &SetListeners<'v>) -> Attachments<'v> {
+/// Like [`attach`], with only the routes that the kernel forwards.
+pub(crate) fn attach_forwarded(cluster: &view::View) -> Attachments<'_> {
     let view = &cluster.gateway;
-    let mut listeners: Vec<_> = view
-        .own_gateways()
-        .flat_map(|(key, gateway)| listeners_of(cluster, key, gateway, displaced))
-        .collect();
-
-    let mut parents = Vec::new();
-    for (kind, key, route) in view.routes() {
-        for parent in &route.spec.parents {
-            let Some(gateway) = own_gateway(view, parent) else {
-                continue;
-            };
-            let outcome = bind(view, &listeners, kind, key, &route.spec, gateway, parent);
-            for binding in outcome.iter().flatten() {
-                listeners[binding.listener].routes += 1;
-            }
-            parents.push(Attempt {
-                kind,
-                key,
-                route,
-                parent,
-                gateway,
-                outcome,
-            });
-        }
+    let mut attached = listeners(cluster);
+    for kind in [RouteKind::Tcp, RouteKind::Udp] {
+        attached.add_routes(
+            view,
+            view.routes_of(kind).iter().map(|(key, route)| (kind, key, route)),
+        );
     }
+    attached
+}
 
-    Attachments { listeners, parents }
+/// Like [`attach`], without any route.
+pub(crate) fn listeners(cluster: &view::View) -> Attachments<'_> {
+    listeners_without(cluster, &SetListeners::new())
+}
+
+/// Like [`listeners`], but the `displaced` ones are not accepted. Their positions and ports are the same.
+pub(super) fn listeners_without<'v>(
+    cluster: &'v view::View,
+    displaced: &SetListeners<'v>,
+) -> Attachments<'v> {
+    Attachments {
+        listeners: cluster
+            .gateway
+            .own_gateways()
+            .flat_map(|(key, gateway)| listeners_of(cluster, key, gateway, displaced))
+            .collect(),
+        parents: Vec::new(),
+    }
 }
 
 /// The Gateway of a parent, if svcnet serves it.
@@ -250,6 +243,48 @@ fn listeners_of<'v>(
 }
 
 impl<'v> Attachments<'v> {
+    /// Attaches a route to each of its parents that svcnet serves. The outcome does not depend on other
+    /// routes, or on whether a listener is accepted.
+    pub(crate) fn attempts<'r>(
+        &self,
+        view: &'r View,
+        kind: RouteKind,
+        key: &'r ObjectKey,
+    ) -> Vec<Attempt<'r>> {
+        let Some(route) = view.routes_of(kind).get(key) else {
+            return Vec::new();
+        };
+
+        let attempts = route.spec.parents.iter().filter_map(|parent| {
+            let gateway = own_gateway(view, parent)?;
+            let outcome = bind(view, &self.listeners, kind, key, &route.spec, gateway, parent);
+            Some(Attempt {
+                kind,
+                key,
+                route,
+                parent,
+                gateway,
+                outcome,
+            })
+        });
+        attempts.collect()
+    }
+
+    fn add_routes(
+        &mut self,
+        view: &'v View,
+        routes: impl Iterator<Item = (RouteKind, &'v ObjectKey, &'v Object<Route>)>,
+    ) {
+        for (kind, key, _) in routes {
+            for attempt in self.attempts(view, kind, key) {
+                for binding in attempt.outcome.iter().flatten() {
+                    self.listeners[binding.listener].routes += 1;
+                }
+                self.parents.push(attempt);
+            }
+        }
+    }
+
     /// The listeners of a Gateway, with those of its ListenerSets.
     pub fn of(&self, gateway: &ObjectKey) -> impl Iterator<Item = &GatewayListener<'v>> {
         self.listeners

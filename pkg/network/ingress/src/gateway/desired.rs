@@ -1,39 +1,30 @@
 //! Converts the attached routes to entries of the table.
 
-use std::cmp::Reverse;
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
-use svcnet_model::forwarded_port::ForwardedPort;
 use svcnet_model::gateway::Reference;
 use svcnet_model::types::ObjectKey;
-use svcnet_names::ClaimOrder;
 
-use super::attach::{Attachments, Attempt, GatewayListener, attach_with_claims};
-use super::challenge_port::CHALLENGE_PORT;
-use super::claims::Claims;
-use super::ports::{GatewayPorts, gateway_ports_with_holders};
-use super::set_claims::{RetainedHosts, retained_hosts};
+use super::attach::{Attempt, Binding, GatewayListener};
+use super::layout::Layout;
 use super::shadowing::Shadowing;
-use super::tls_conflicts::{OverriddenPassthrough, TlsConflicts};
 use super::tls_policies::backend_tls;
 use crate::routing::backend_tls::BackendTls;
 use crate::routing::certificate::Certificate;
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::gateway::auth_filter::{AuthProtocol, Authorizer};
 use crate::routing::gateway::backend_ref::{BackendRef, MirrorRef};
-use crate::routing::path::PathMatch;
 use crate::routing::request::Scheme;
 use crate::routing::rules::Access;
 use crate::routing::settings::{BackendProtocol, Settings};
-use crate::routing::table::gateway_port::{GatewayPort, TlsListener};
-use crate::routing::table::passthrough::Passthrough;
-use crate::routing::table::routes::{Action, Entry, Weighted};
-use crate::routing::table::{Backend, Destination, Mirror, Route, Table};
+use crate::routing::table::host_routes::{Position, RankedRoute};
+use crate::routing::table::routes::{Action, Attachment, Entry, Weighted};
+use crate::routing::table::{Backend, Destination, Mirror, Route};
 use crate::view::backends::Backends;
 use crate::view::gateway::rule::Rule;
-use crate::view::gateway::{Protocol, RouteKind, covers};
+use crate::view::gateway::{Protocol, RouteKind};
+use crate::view::selection::RouteId;
 use crate::view::{self, PortRef, View};
 
 /// Why a backend of a route cannot be used.
@@ -52,6 +43,27 @@ pub enum Unusable {
     /// An ExternalName Service. Its owner could direct requests to Services that no ReferenceGrant allows.
     #[error("the Service {0} has the type ExternalName, which routes must not refer to")]
     ExternalName(ObjectKey),
+}
+
+/// What a route adds to the table for one hostname at one port.
+#[derive(Debug)]
+pub(crate) struct TableEntry {
+    pub(crate) entry_point: EntryPoint,
+    pub(crate) host: String,
+    pub(crate) content: Content,
+}
+
+#[derive(Debug)]
+pub(crate) enum Content {
+    Requests(Attachment),
+    /// A TLSRoute. If several have the same hostname, the oldest gets its connections.
+    Connections {
+        position: Position,
+        is_terminated: bool,
+        backends: Arc<[Weighted]>,
+    },
+    /// The route holds the host at the ingress's port for TLS. Its listener may have a certificate for it.
+    TlsClaim(Position, Option<Arc<Certificate>>),
 }
 
 impl Unusable {
@@ -76,198 +88,128 @@ pub(crate) fn certificate(view: &View, secret: &ObjectKey) -> anyhow::Result<Arc
     }
 }
 
-/// Adds the routes and certificates of all Gateways.
-pub(crate) fn add(
-    view: &View,
-    port_holders: &[ForwardedPort],
-    order: &ClaimOrder,
-    backends: &mut Backends<'_>,
-    table: &mut Table,
-) -> Vec<OverriddenPassthrough> {
-    let attached = attach_with_claims(view, order);
-    let retained = retained_hosts(&attached, order);
-    let claims = Claims::of(view, order);
-    let mut tls_conflicts = TlsConflicts::new(view, &claims, table);
-    let gateway_ports = gateway_ports_with_holders(view, &attached, port_holders);
-    let mut ports: HashMap<EntryPoint, GatewayPort> = HashMap::new();
+impl Layout<'_> {
+    /// Builds the entries of a route. There are none if it is deleted or not served.
+    pub(crate) fn entries(&self, (kind, key): &RouteId, backends: &mut Backends<'_>) -> Vec<TableEntry> {
+        let attempts = self.attached.attempts(&self.view.gateway, *kind, key);
+        let mut entries = Vec::new();
+        let mut position = Position {
+            created: attempts.first().and_then(|attempt| attempt.route.created),
+            key: Arc::new(key.clone()),
+            kind: *kind,
+            index: 0,
+        };
 
-    // `ssl-passthrough` of Ingresses comes first.
-    let passthrough = Arc::unwrap_or_clone(std::mem::take(&mut table.passthrough));
-    ports.entry(EntryPoint::Ingress).or_default().passthrough = passthrough;
+        for attempt in &attempts {
+            for binding in attempt.outcome.iter().flatten() {
+                self.add_binding(attempt, binding, backends, &mut position, &mut entries);
+            }
+        }
+        entries.shrink_to_fit();
+        entries
+    }
 
-    add_listeners(&attached, &retained, &gateway_ports, &mut ports, table);
+    fn add_binding(
+        &self,
+        attempt: &Attempt<'_>,
+        binding: &Binding,
+        backends: &mut Backends<'_>,
+        position: &mut Position,
+        entries: &mut Vec<TableEntry>,
+    ) {
+        let at = &self.attached.listeners[binding.listener];
+        if !at.is_programmed() {
+            return;
+        }
 
-    let mut parents: Vec<&Attempt<'_>> = attached.parents.iter().collect();
-    parents.sort_by_key(|attempt| (attempt.route.created, attempt.key, attempt.kind));
-    for attempt in parents {
-        for binding in attempt.outcome.iter().flatten() {
-            let Some(gateway_listener) = attached.listeners.get(binding.listener) else {
+        let shadowing = Shadowing::of(&self.attached, &self.retained, binding.listener);
+        for &entry_point in self.ports.of(at.gateway, at.listener.port) {
+            let is_shared = entry_point == EntryPoint::Ingress;
+            let hostnames: Vec<&String> = binding
+                .hostnames
+                .iter()
+                // The table does not record the listener of a TLSRoute.
+                .filter(|host| attempt.kind != RouteKind::Tls || !shadowing.is_foreign(host))
+                .filter(|host| !is_shared || self.claims.holder(host, attempt, at).is_none())
+                .collect();
+            let mut add = |host: &str, content| {
+                entries.push(TableEntry {
+                    entry_point,
+                    host: host.to_string(),
+                    content,
+                })
+            };
+
+            let protocol = at.listener.protocol;
+            for host in &hostnames {
+                if is_shared && protocol != Protocol::Http && !host.is_empty() && !shadowing.covers(host) {
+                    let mut usable = at.certificates.usable.iter();
+                    let certificate =
+                        usable.find(|certificate| protocol == Protocol::Https && certificate.covers(host));
+                    add(host, Content::TlsClaim(position.advance(), certificate.cloned()));
+                }
+            }
+
+            let Some(first_rule) = attempt.route.spec.rules.first() else {
                 continue;
             };
-            if !gateway_listener.is_programmed() {
-                continue;
-            }
-
-            let shadowing = Shadowing::of(&attached, &retained, binding.listener);
-            for entry_point in gateway_ports.of(gateway_listener.gateway, gateway_listener.listener.port) {
-                let hostnames: Vec<&String> = binding
-                    .hostnames
-                    .iter()
-                    // The table does not record the listener of a TLSRoute.
-                    .filter(|host| attempt.kind != RouteKind::Tls || !shadowing.is_foreign(host))
-                    .filter(|host| {
-                        *entry_point != EntryPoint::Ingress
-                            || claims.holder(host, attempt, gateway_listener).is_none()
-                    })
-                    .collect();
-
-                let port = ports.entry(*entry_point).or_default();
-                for host in &hostnames {
-                    if *entry_point == EntryPoint::Ingress && !shadowing.covers(host) {
-                        tls_conflicts.override_ingress_tls(
-                            host,
-                            attempt,
-                            gateway_listener,
-                            table,
-                            &mut port.passthrough,
-                        );
+            match protocol {
+                Protocol::Http | Protocol::Https => {
+                    let attachments =
+                        attachments(self.view, at, &shadowing, attempt, &hostnames, backends, position);
+                    for (host, attachment) in hostnames.iter().zip(attachments) {
+                        add(host, Content::Requests(attachment));
                     }
                 }
-
-                add_route(
-                    view,
-                    gateway_listener,
-                    &shadowing,
-                    attempt,
-                    &hostnames,
-                    backends,
-                    port,
-                );
-            }
-        }
-    }
-
-    install_ports(ports, table);
-    tls_conflicts.overridden
-}
-
-fn add_listeners(
-    attached: &Attachments<'_>,
-    retained: &RetainedHosts<'_>,
-    gateway_ports: &GatewayPorts<'_>,
-    ports: &mut HashMap<EntryPoint, GatewayPort>,
-    table: &mut Table,
-) {
-    for target in &gateway_ports.challenge_targets {
-        ports.entry(EntryPoint::Gateway(*target)).or_default().number = CHALLENGE_PORT;
-    }
-
-    // A retained host gets a copy of its listener, which is more specific than any wildcard.
-    let hostnames = attached
-        .listeners
-        .iter()
-        .map(|own| own.listener.hostname.as_str());
-    for (index, hostname) in hostnames.enumerate().chain(retained.iter().copied()) {
-        let gateway_listener = &attached.listeners[index];
-        if !gateway_listener.is_programmed() {
-            continue;
-        }
-
-        for entry_point in gateway_ports.of(gateway_listener.gateway, gateway_listener.listener.port) {
-            if *entry_point == EntryPoint::Ingress {
-                table.has_gateways = true;
-                let shadowing = Shadowing::of(attached, retained, index);
-                add_certificates(gateway_listener, hostname, &shadowing, table);
-            }
-            ports
-                .entry(*entry_point)
-                .or_default()
-                .add_listener(gateway_listener, hostname);
-        }
-    }
-}
-
-/// Moves the routes of all entry points into the table, in the order of their precedence.
-fn install_ports(mut ports: HashMap<EntryPoint, GatewayPort>, table: &mut Table) {
-    for routes in ports
-        .values_mut()
-        .flat_map(|port| port.routes.by_hostname.values_mut())
-    {
-        // The sort is stable, so ties stay ordered by age and then by rule.
-        routes.sort_by_key(precedence);
-    }
-
-    let mut shared = ports.remove(&EntryPoint::Ingress).unwrap_or_default();
-    table.gateway = Arc::new(std::mem::take(&mut shared.routes));
-    table.passthrough = Arc::new(std::mem::take(&mut shared.passthrough));
-    table.shared = Arc::new(shared);
-
-    let dedicated = ports
-        .into_iter()
-        .filter_map(|(entry_point, port)| match entry_point {
-            EntryPoint::Ingress => None,
-            EntryPoint::Gateway(number) => Some((number, port)),
-        });
-    table.ports = Arc::new(dedicated.collect());
-}
-
-impl GatewayPort {
-    fn add_listener(&mut self, gateway_listener: &GatewayListener<'_>, hostname: &str) {
-        self.number = u16::try_from(gateway_listener.listener.port).unwrap_or_default();
-        if gateway_listener.listener.protocol != Protocol::Http {
-            self.listeners.push(TlsListener {
-                hostname: hostname.to_string(),
-                certificates: gateway_listener.certificates.usable.clone(),
-                protocol: gateway_listener.listener.protocol,
-                client_auth: gateway_listener.clients.auth.clone(),
-            });
-        }
-    }
-}
-
-fn add_certificates(
-    gateway_listener: &GatewayListener<'_>,
-    hostname: &str,
-    shadowing: &Shadowing<'_>,
-    table: &mut Table,
-) {
-    if gateway_listener.listener.protocol != Protocol::Https {
-        return;
-    }
-
-    let mut certificates: Vec<_> = gateway_listener.certificates.usable.iter().collect();
-    certificates.sort_by_key(|certificate| !certificate.covers(hostname));
-    for certificate in certificates {
-        for name in certificate.names.iter().map(String::as_str).chain([hostname]) {
-            if covers(hostname, name) && !shadowing.is_foreign(name) {
-                Arc::make_mut(&mut table.certificates)
-                    .entry(name.to_string())
-                    .or_insert_with(|| certificate.clone());
+                Protocol::Passthrough | Protocol::Tls => {
+                    let Action::Forward(weighted) = action(self.view, attempt, first_rule, backends) else {
+                        continue;
+                    };
+                    for host in &hostnames {
+                        let content = Content::Connections {
+                            position: position.advance(),
+                            is_terminated: protocol == Protocol::Tls,
+                            backends: weighted.clone(),
+                        };
+                        add(host, content);
+                    }
+                }
+                // The kernel forwards TCP and UDP directly to the pods.
+                Protocol::Tcp | Protocol::Udp | Protocol::Unsupported => {}
             }
         }
     }
 }
 
-/// Adds the rules of a route at a listener.
-fn add_route(
+impl Position {
+    fn advance(&mut self) -> Self {
+        self.index += 1;
+        self.clone()
+    }
+}
+
+/// Converts the rules of a route at an HTTP or HTTPS listener, for each of the hostnames.
+fn attachments(
     view: &View,
     gateway_listener: &GatewayListener<'_>,
     shadowing: &Shadowing<'_>,
     attempt: &Attempt<'_>,
     hostnames: &[&String],
     backends: &mut Backends<'_>,
-    port: &mut GatewayPort,
-) {
+    position: &mut Position,
+) -> Vec<Attachment> {
     let scheme = match gateway_listener.listener.protocol {
         Protocol::Http => Scheme::Http,
-        Protocol::Https => Scheme::Https,
-        Protocol::Passthrough => {
-            return add_tls_route(view, attempt, hostnames, backends, &mut port.passthrough);
-        }
-        Protocol::Tls => return add_tls_route(view, attempt, hostnames, backends, &mut port.terminated),
-        // The kernel forwards TCP and UDP directly to the pods.
-        Protocol::Tcp | Protocol::Udp | Protocol::Unsupported => return,
+        _ => Scheme::Https,
     };
+    let requires_auth = attempt.route.spec.rules.iter().any(Rule::requires_auth);
+    let mut attachments: Vec<_> = hostnames
+        .iter()
+        .map(|_| Attachment {
+            requires_auth,
+            matches: Vec::new(),
+        })
+        .collect();
 
     for rule in &attempt.route.spec.rules {
         let (action, authorizer) = match authorizer(view, attempt, rule, backends) {
@@ -286,14 +228,7 @@ fn add_route(
         let backend = usable.unwrap_or_else(|| Backend::none(&attempt.key.namespace));
         let mirrors = mirrors(view, attempt, rule, &rule.mirrors, backends);
 
-        for host in hostnames {
-            if rule.requires_auth() {
-                port.routes.authorized.insert(host.to_string());
-            }
-
-            let routes = port.routes.by_hostname.entry(host.to_string()).or_default();
-            routes.reserve(rule.matches.len());
-
+        for (host, attachment) in hostnames.iter().zip(&mut attachments) {
             for matches in &rule.matches {
                 let entry = Entry {
                     kind: attempt.kind,
@@ -306,7 +241,7 @@ fn add_route(
                     rewrite: rule.rewrite.clone(),
                     cors: rule.cors.clone(),
                 };
-                routes.push(Route {
+                let route = Route {
                     host: host.to_string(),
                     path: matches.path.clone(),
                     matcher: matches.matcher.clone(),
@@ -315,28 +250,14 @@ fn add_route(
                     client_auth: gateway_listener.clients.auth.clone(),
                     gateway: Some(Box::new(entry)),
                     ..Route::new(attempt.key.clone(), rule.settings.clone(), backend.clone())
-                });
+                };
+                attachment
+                    .matches
+                    .push(Arc::new(RankedRoute::new(route, position.advance())));
             }
         }
     }
-}
-
-/// Adds a TLSRoute. If several routes have the same hostname, the oldest gets its connections.
-fn add_tls_route(
-    view: &View,
-    attempt: &Attempt<'_>,
-    hostnames: &[&String],
-    backends: &mut Backends<'_>,
-    connections: &mut Passthrough,
-) {
-    let Some(rule) = attempt.route.spec.rules.first() else {
-        return;
-    };
-    if let Action::Forward(weighted) = action(view, attempt, rule, backends) {
-        for host in hostnames {
-            connections.add_route(host, &weighted);
-        }
-    }
+    attachments
 }
 
 fn action(view: &View, attempt: &Attempt<'_>, rule: &Rule, backends: &mut Backends<'_>) -> Action {
@@ -488,22 +409,6 @@ pub(super) fn check_backend_ref<'r>(
         Some(target) if target.ports.iter().any(|port| port.number == backend.port) => Ok(service),
         _ => Err(Unusable::BackendNotFound(service.clone())),
     }
-}
-
-/// The sort key: exact paths, then the longest path, then method, header and query matches.
-fn precedence(route: &Route) -> impl Ord + use<> {
-    let matches = route.gateway.as_ref().map(|entry| &entry.matches);
-    let method = matches.is_some_and(|matches| matches.method.is_some());
-    let headers = matches.map_or(0, |matches| matches.headers.len());
-    let query = matches.map_or(0, |matches| matches.query.len());
-
-    let is_exact = matches!(route.matcher, PathMatch::Exact(_));
-    let length = route.path.trim_end_matches('/').len();
-
-    // An invalid rule with ExternalAuth may have lost the conditions that gave it precedence.
-    let auth_url = route.settings.external_auth.url.as_ref();
-    let fails_closed = auth_url.is_some_and(|url| url.auth_filter().is_none());
-    Reverse((is_exact, length, fails_closed, method, headers, query))
 }
 
 fn uses_h2c(view: &View, backend: &Backend) -> bool {

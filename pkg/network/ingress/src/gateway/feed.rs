@@ -2,10 +2,11 @@
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::DynamicObject;
-use svcnet_runtime::{Change, Informers, ResourceName, Scope};
+use svcnet_model::types::ObjectKey;
+use svcnet_runtime::{Change, Index, Informers, ResourceName, Scope, Update};
 use tokio::sync::mpsc::Receiver;
 
-use crate::converted::ConvertedWatch;
+use crate::converted::{ConvertedChange, ConvertedWatch};
 use crate::view::gateway::{
     CLASSES, GATEWAYS, GRANTS, LISTENER_SETS, Object, Route, RouteKind, TLS_POLICIES, View, grant, labels,
 };
@@ -27,6 +28,46 @@ pub(crate) struct Watches {
     namespaces: Receiver<Change<Namespace>>,
 }
 
+/// The objects of one kind that a change has updated.
+pub(crate) enum Updates {
+    /// Classes, Gateways, ListenerSets or ReferenceGrants, on which any route may depend.
+    Shared(UpdatedKeys),
+    TlsPolicies(UpdatedKeys),
+    Routes(RouteKind, UpdatedKeys),
+    Namespaces(UpdatedKeys),
+}
+
+#[derive(Default)]
+pub(crate) struct UpdatedKeys {
+    /// The objects that were added or deleted, or have a new spec.
+    pub(crate) specs: Vec<ObjectKey>,
+    /// The others, such as those whose status svcnet has written.
+    pub(crate) statuses: Vec<ObjectKey>,
+}
+
+impl UpdatedKeys {
+    pub(crate) fn of<T: PartialEq>(updates: Vec<Update<Object<T>>>, index: &Index<Object<T>>) -> Self {
+        let mut keys = Self::default();
+        for Update { key, old } in updates {
+            match (old, index.get(&key)) {
+                (Some(old), Some(new)) if old.created == new.created && old.spec == new.spec => {
+                    keys.statuses.push(key)
+                }
+                _ => keys.specs.push(key),
+            }
+        }
+        keys
+    }
+
+    /// Collects the keys of a kind that the view keeps without its status.
+    pub(crate) fn of_specs<V>(updates: Vec<Update<V>>) -> Self {
+        Self {
+            specs: updates.into_iter().map(|update| update.key).collect(),
+            statuses: Vec::new(),
+        }
+    }
+}
+
 impl Watches {
     pub(crate) fn subscribe(informers: &Informers, keep_status: bool) -> Self {
         Self {
@@ -45,39 +86,58 @@ impl Watches {
         }
     }
 
-    /// Applies the next change to the view, and returns whether it is relevant. Returns `None` once the
-    /// watches have stopped.
-    pub(crate) async fn next(&mut self, view: &mut View) -> Option<bool> {
+    /// Applies the next change to the view. Returns `None` once the watches have stopped.
+    pub(crate) async fn next(&mut self, view: &mut View) -> Option<Updates> {
         let keep = self.keep_status;
-        let is_unchanged = tokio::select! {
+        let updates = tokio::select! {
             Some(change) = self.classes.recv() => {
-                view.classes.take(change, |object| Some(Object::class(object, keep))).is_empty()
+                Updates::Shared(take(&mut view.classes, change, Object::class, keep))
             }
             Some(change) = self.gateways.recv() => {
-                view.gateways.take(change, |object| Some(Object::gateway(object, keep))).is_empty()
+                Updates::Shared(take(&mut view.gateways, change, Object::gateway, keep))
             }
             Some(change) = self.listener_sets.recv() => {
-                view.listener_sets.take(change, |object| Some(Object::listener_set(object, keep))).is_empty()
-            }
-            Some(change) = self.grants.recv() => {
-                view.grants.take(change, |object| Some(grant(object))).is_empty()
+                Updates::Shared(take(&mut view.listener_sets, change, Object::listener_set, keep))
             }
             Some(change) = self.tls_policies.recv() => {
-                view.tls_policies.take(change, |object| Some(Object::tls_policy(object, keep))).is_empty()
+                Updates::TlsPolicies(take(&mut view.tls_policies, change, Object::tls_policy, keep))
+            }
+            Some(change) = self.grants.recv() => {
+                let updates = view.grants.take(change, |object| Some(grant(object)));
+                Updates::Shared(UpdatedKeys::of_specs(updates))
             }
             Some(change) = self.namespaces.recv() => {
-                view.namespaces.take(change, |object| Some(labels(object))).is_empty()
+                let updates = view.namespaces.take(change, |object| Some(labels(object)));
+                Updates::Namespaces(UpdatedKeys::of_specs(updates))
             }
-            Some(change) = self.http.recv() => change.apply_to(view.routes_mut(RouteKind::Http)).is_empty(),
-            Some(change) = self.grpc.recv() => change.apply_to(view.routes_mut(RouteKind::Grpc)).is_empty(),
-            Some(change) = self.tls.recv() => change.apply_to(view.routes_mut(RouteKind::Tls)).is_empty(),
-            Some(change) = self.tcp.recv() => change.apply_to(view.routes_mut(RouteKind::Tcp)).is_empty(),
-            Some(change) = self.udp.recv() => change.apply_to(view.routes_mut(RouteKind::Udp)).is_empty(),
+            Some(change) = self.http.recv() => take_routes(view, RouteKind::Http, change),
+            Some(change) = self.grpc.recv() => take_routes(view, RouteKind::Grpc, change),
+            Some(change) = self.tls.recv() => take_routes(view, RouteKind::Tls, change),
+            Some(change) = self.tcp.recv() => take_routes(view, RouteKind::Tcp, change),
+            Some(change) = self.udp.recv() => take_routes(view, RouteKind::Udp, change),
             else => return None,
         };
-
-        Some(!is_unchanged)
+        Some(updates)
     }
+}
+
+pub(crate) fn take<T: PartialEq>(
+    index: &mut Index<Object<T>>,
+    change: Change<DynamicObject>,
+    convert: impl Fn(&DynamicObject, bool) -> Object<T>,
+    keep_status: bool,
+) -> UpdatedKeys {
+    let updates = index.take(change, |object| Some(convert(object, keep_status)));
+    UpdatedKeys::of(updates, index)
+}
+
+fn take_routes(
+    view: &mut View,
+    kind: RouteKind,
+    change: ConvertedChange<DynamicObject, Object<Route>>,
+) -> Updates {
+    let updates = change.apply_to(view.routes_mut(kind));
+    Updates::Routes(kind, UpdatedKeys::of(updates, view.routes_of(kind)))
 }
 
 fn watch(informers: &Informers, resource: ResourceName) -> Receiver<Change<DynamicObject>> {
@@ -106,6 +166,6 @@ impl View {
             && self.grants.is_synced()
             && self.tls_policies.is_synced()
             && self.namespaces.is_synced()
-            && self.routes.iter().all(svcnet_runtime::Index::is_synced)
+            && self.routes.iter().all(Index::is_synced)
     }
 }

@@ -4,6 +4,9 @@
 //! [`attach`] determines which routes attach to which listeners, and why others do not. From the result,
 //! [`desired`] builds the [table entries](crate::routing::table::routes), and [`status`] builds the
 //! conditions of the objects.
+//!
+//! Listeners are evaluated with each change, and routes only if it affects them: `index` has what the
+//! listeners need to know about the other routes, and `layout` detects the changes that affect all routes.
 
 mod addresses;
 pub mod attach;
@@ -13,6 +16,8 @@ pub mod desired;
 pub(crate) mod feed;
 pub mod forwards;
 
+pub(crate) mod index;
+pub(crate) mod layout;
 mod mutual_tls;
 pub(crate) mod object_writer;
 pub mod ports;
@@ -23,7 +28,6 @@ pub mod services;
 mod set_claims;
 mod shadowing;
 pub mod status;
-pub(crate) mod tls_conflicts;
 pub mod tls_policies;
 
 pub use svcnet_model::gateway::CONTROLLER;

@@ -45,6 +45,8 @@ pub struct GatewayPorts<'v> {
     requests: Vec<PortRequest<'v>>,
     /// The ports on the nodes that only answer ACME challenges.
     pub(super) challenge_targets: Vec<u16>,
+    /// Whether any Service has an external address.
+    has_load_balancer: bool,
 }
 
 #[derive(Debug)]
@@ -111,11 +113,13 @@ pub fn shares_address(view: &View, key: &ObjectKey, gateway: &Object<Gateway>) -
 
 /// Whether clients reach a Gateway at the node addresses, because its Service will not get an address.
 pub fn uses_nodes(view: &View, service: &Service) -> bool {
-    if !service.external.is_empty() {
-        return false;
-    }
+    GatewayPorts::new(has_load_balancer(view)).uses_nodes(service)
+}
 
-    service.is_refused || view.services.iter().all(|(_, other)| other.external.is_empty())
+pub(super) fn has_load_balancer(view: &View) -> bool {
+    view.services
+        .iter()
+        .any(|(_, service)| !service.external.is_empty())
 }
 
 /// The first listener at each port of a Gateway.
@@ -131,22 +135,23 @@ pub(super) fn ports<'a, 'v>(
 
 /// Gives each port on the nodes to the oldest Gateway that requests it.
 pub fn gateway_ports<'v>(view: &'v View, attached: &Attachments<'v>) -> GatewayPorts<'v> {
-    assign(view, attached, GatewayPorts::default())
+    assign(view, attached, GatewayPorts::new(has_load_balancer(view)))
 }
 
 /// Like [`gateway_ports`], but the current `holders`, as reported by the nodes, keep their ports.
 pub(crate) fn gateway_ports_with_holders<'v, 'h>(
     view: &'v View,
     attached: &Attachments<'v>,
+    has_load_balancer: bool,
     holders: impl IntoIterator<Item = &'h ForwardedPort>,
 ) -> GatewayPorts<'v> {
-    let by_age = gateway_ports(view, attached);
+    let by_age = assign(view, attached, GatewayPorts::new(has_load_balancer));
     let holders: BTreeSet<&ForwardedPort> = holders.into_iter().collect();
     if holders.is_empty() {
         return by_age;
     }
 
-    let mut retained = GatewayPorts::default();
+    let mut retained = GatewayPorts::new(has_load_balancer);
     for request in by_age.requests {
         let port = ForwardedPort {
             port: request.port,
@@ -182,7 +187,7 @@ fn assign<'v>(
 
     for (has_own_address, _, key) in gateways {
         let service = service(view, key);
-        let uses_node_addresses = service.is_some_and(|service| uses_nodes(view, service));
+        let uses_node_addresses = service.is_some_and(|service| assigned.uses_nodes(service));
         for GatewayListener { listener, .. } in ports(attached, key) {
             let (protocol, port) = listener.socket();
             if !listener.is_proxied() {
@@ -257,6 +262,18 @@ fn entrance_ports(view: &View) -> HashSet<u16> {
 }
 
 impl<'v> GatewayPorts<'v> {
+    fn new(has_load_balancer: bool) -> Self {
+        Self {
+            has_load_balancer,
+            ..Self::default()
+        }
+    }
+
+    /// See [`uses_nodes`].
+    pub(super) fn uses_nodes(&self, service: &Service) -> bool {
+        service.external.is_empty() && (service.is_refused || !self.has_load_balancer)
+    }
+
     pub fn of(&self, gateway: &ObjectKey, port: i64) -> &[EntryPoint] {
         self.listener_ports
             .get(gateway)
@@ -298,7 +315,7 @@ impl<'v> GatewayPorts<'v> {
             return;
         }
         let service = view.services.get(&key);
-        if !service.is_some_and(|service| uses_nodes(view, service)) {
+        if !service.is_some_and(|service| self.uses_nodes(service)) {
             return;
         }
 

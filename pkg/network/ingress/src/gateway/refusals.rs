@@ -8,12 +8,14 @@ use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_runtime::feature::ProblemId;
 
-use super::attach::{Attempt, GatewayListener, attach_with_claims};
+use super::attach::{Attempt, GatewayListener, listeners};
 use super::desired::check_backend_ref;
+use super::index::RouteIndex;
 use super::mutual_tls::backend_certificate;
 use super::tls_policies::{self, PolicyError};
 use crate::view::View;
 use crate::view::gateway::covers;
+use crate::view::selection::Selection;
 
 pub(crate) struct Refusal<'v> {
     pub(crate) id: ProblemId,
@@ -36,31 +38,41 @@ impl<'v> Refusal<'v> {
     }
 }
 
-/// `unavailable` are the Secrets that may exist, although the view lacks them.
-pub(crate) fn all<'v>(
+/// The refusals of the selected routes.
+pub(crate) fn of_routes<'v>(view: &'v View, objects: &'v Selection) -> Vec<Refusal<'v>> {
+    let mut found = missing_targets::of_routes(view, objects);
+    let attached = listeners(view);
+    for (kind, key) in &objects.routes {
+        for attempt in attached.attempts(&view.gateway, *kind, key) {
+            found.extend(route_problem(view, &attempt).map(|text| Refusal {
+                has_finding: true,
+                ..Refusal::new(kind.name(), key, text)
+            }));
+        }
+    }
+    found
+}
+
+/// The refusals of Gateways, ListenerSets and policies. `unavailable` are the Secrets that may exist,
+/// although the view lacks them.
+pub(crate) fn of_other_kinds<'v>(
     view: &'v View,
+    index: &RouteIndex,
     order: &ClaimOrder,
     unavailable: &HashSet<&ObjectKey>,
 ) -> Vec<Refusal<'v>> {
-    let mut found = missing_targets::all(view);
+    let mut found = missing_targets::of_other_kinds(view);
     if view.gateway.own_gateways().next().is_none() {
         return found;
     }
 
-    let attached = attach_with_claims(view, order);
+    let attached = index.resolve(view, listeners(view), order);
     for listener in &attached.listeners {
         let mut secrets = listener.listener.certificates.iter().flatten();
         if !secrets.any(|secret| unavailable.contains(secret)) {
             found.extend(of_listener(listener));
         }
     }
-    for attempt in &attached.parents {
-        found.extend(route_problem(view, attempt).map(|text| Refusal {
-            has_finding: true,
-            ..Refusal::new(attempt.kind.name(), attempt.key, text)
-        }));
-    }
-
     for (key, gateway) in view.gateway.own_gateways() {
         if unavailable.is_empty()
             && let Err(error) = backend_certificate(view, key)
@@ -79,16 +91,9 @@ pub(crate) fn all<'v>(
     }
 
     // A policy that no route of svcnet needs may be meant for another controller.
-    let backends: HashSet<&ObjectKey> = attached
-        .parents
-        .iter()
-        .flat_map(|attempt| &attempt.route.spec.rules)
-        .flat_map(|rule| rule.backends.iter().chain(rule.auth_service()))
-        .filter_map(|backend| backend.service.as_ref().ok())
-        .collect();
     for (key, policy) in view.gateway.tls_policies.iter() {
         let mut targets = policy.spec.targets.iter();
-        if targets.any(|(name, _)| backends.contains(&ObjectKey::new(&key.namespace, name)))
+        if targets.any(|(name, _)| index.is_backend(&ObjectKey::new(&key.namespace, name)))
             && let Err(error) = tls_policies::check(view, key, policy)
         {
             let mut refusal = Refusal::new("BackendTLSPolicy", key, error.to_string());
@@ -160,12 +165,11 @@ fn route_problem(view: &View, attempt: &Attempt<'_>) -> Option<String> {
         .iter()
         .enumerate()
         .find_map(|(index, rule)| {
-            let mirrors = rule
-                .mirrors
+            let mut backends = rule
+                .backends
                 .iter()
-                .chain(rule.backends.iter().flat_map(|backend| backend.mirrors()))
-                .map(|mirror| &mirror.backend);
-            let mut backends = rule.backends.iter().chain(rule.auth_service()).chain(mirrors);
+                .chain(rule.auth_service())
+                .chain(rule.mirror_backends());
             let why = match &rule.unsupported {
                 Some(why) => why.to_string(),
                 None => backends.find_map(|backend| {

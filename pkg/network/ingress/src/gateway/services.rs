@@ -13,7 +13,7 @@ use svcnet_model::wellknown::{
 };
 use svcnet_runtime::Index;
 
-use super::attach::{Attachments, attach};
+use super::attach::{Attachments, attach_forwarded, listeners};
 use super::challenge_port::{self, CHALLENGE_PORT};
 use super::forwards::{self, Forward};
 use super::ports::{self, PORTS, label_value, service, service_key, service_name};
@@ -103,7 +103,7 @@ pub(crate) fn objects_avoiding(
     has_challenges: bool,
 ) -> Objects {
     let mut objects = Objects::new();
-    let attached = attach(view);
+    let attached = attach_forwarded(view);
 
     let mut gateways: Vec<_> = view.gateway.own_gateways().collect();
     gateways.sort_by_key(|(key, gateway)| (gateway.created, *key));
@@ -169,7 +169,7 @@ pub(crate) fn objects_avoiding(
 
 /// The ports on the nodes that the listeners of Gateways have.
 pub(crate) fn assigned_ports(view: &View) -> HashSet<u16> {
-    let attached = attach(view);
+    let attached = listeners(view);
     let mut assigned = HashSet::new();
     for (key, _) in view.gateway.own_gateways() {
         assigned.extend(target_ports(view, &attached, key));

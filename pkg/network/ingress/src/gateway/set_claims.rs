@@ -10,7 +10,8 @@ use std::collections::{BTreeSet, HashSet};
 use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 
-use super::attach::{Attachments, GatewayListener, Unaccepted};
+use super::attach::{Attachments, Binding, GatewayListener, Unaccepted};
+use crate::relation::{Edit, Relation};
 use crate::view::gateway::covers;
 
 /// Listeners, each as its ListenerSet and its name.
@@ -19,6 +20,18 @@ pub(super) type SetListeners<'v> = HashSet<(&'v ObjectKey, &'v str)>;
 /// Hosts that stay with a listener, each with its index into [`Attachments::listeners`].
 pub(super) type RetainedHosts<'a> = BTreeSet<(usize, &'a str)>;
 
+/// The attachments of routes, as far as they concern the listeners of tenants.
+#[derive(Debug, Default)]
+pub(super) struct TenantUses {
+    /// The namespaces that have attached a route to a tenant's listener, and so consent to it.
+    consent: Relation<usize, String>,
+    /// The listeners at which a namespace has a route for the hostname of a tenant's listener, by hostname
+    /// and namespace.
+    exact: Relation<(String, String), usize>,
+    /// The same for the hosts that a tenant's listener would take from a wider listener.
+    covered: Relation<(String, String), usize>,
+}
+
 /// A namespace that has a listener or a route for a host.
 #[derive(PartialEq, Eq, Hash)]
 struct HostUse<'a> {
@@ -26,6 +39,48 @@ struct HostUse<'a> {
     port: i64,
     host: &'a str,
     namespace: &'a str,
+}
+
+impl TenantUses {
+    pub(super) fn edit(
+        &mut self,
+        edit: Edit,
+        attached: &Attachments<'_>,
+        namespace: &str,
+        binding: &Binding,
+    ) {
+        let own = &attached.listeners[binding.listener];
+        if own.tenant_set().is_some() {
+            self.consent.edit(edit, &binding.listener, &namespace.to_string());
+        }
+
+        let tenants = attached
+            .of(own.gateway)
+            .filter(|other| other.tenant_set().is_some());
+        for hostname in tenants.map(|tenant| &tenant.listener.hostname) {
+            let is_narrower = *hostname != own.listener.hostname && covers(&own.listener.hostname, hostname);
+            for host in binding.hostnames.iter().filter(|host| covers(hostname, host)) {
+                let key = (host.clone(), namespace.to_string());
+                if host == hostname {
+                    self.exact.edit(edit, &key, &binding.listener);
+                }
+                if is_narrower {
+                    self.covered.edit(edit, &key, &binding.listener);
+                }
+            }
+        }
+    }
+
+    fn has_route_of(&self, listener: usize, namespace: &str) -> bool {
+        self.consent.contains(listener, namespace.to_string())
+    }
+
+    fn has_route_for(&self, attached: &Attachments<'_>, wanted: &HostUse<'_>) -> bool {
+        self.exact
+            .get(&(wanted.host.to_string(), wanted.namespace.to_string()))
+            .filter_map(|index| attached.listeners.get(*index))
+            .any(|at| is_contender(at) && HostUse::new(at, wanted.host, wanted.namespace) == *wanted)
+    }
 }
 
 impl<'a> HostUse<'a> {
@@ -40,7 +95,11 @@ impl<'a> HostUse<'a> {
 }
 
 /// The listeners whose hostname belongs to another namespace. `attached` follows the API's rules alone.
-pub(super) fn displaced<'v>(attached: &Attachments<'v>, order: &ClaimOrder) -> SetListeners<'v> {
+pub(super) fn displaced<'v>(
+    attached: &Attachments<'v>,
+    routes: &TenantUses,
+    order: &ClaimOrder,
+) -> SetListeners<'v> {
     let mut displaced = SetListeners::new();
     if attached
         .listeners
@@ -50,7 +109,7 @@ pub(super) fn displaced<'v>(attached: &Attachments<'v>, order: &ClaimOrder) -> S
         return displaced;
     }
 
-    let uses = host_uses(attached);
+    let uses = listener_uses(attached);
     for (index, contender) in attached.listeners.iter().enumerate() {
         let Some(set) = contender.tenant_set().filter(|_| is_contender(contender)) else {
             continue;
@@ -61,8 +120,11 @@ pub(super) fn displaced<'v>(attached: &Attachments<'v>, order: &ClaimOrder) -> S
             .claimants(host)
             .map(|claimant| &claimant.key.namespace)
             .take_while(|namespace| **namespace != set.namespace)
-            .find(|namespace| uses.contains(&HostUse::new(contender, host, namespace)));
-        if holder.is_some_and(|holder| !has_route_of(attached, index, holder)) {
+            .find(|namespace| {
+                let wanted = HostUse::new(contender, host, namespace);
+                uses.contains(&wanted) || routes.has_route_for(attached, &wanted)
+            });
+        if holder.is_some_and(|holder| !routes.has_route_of(index, holder)) {
             displaced.insert((set, contender.listener.name.as_str()));
         }
     }
@@ -72,7 +134,11 @@ pub(super) fn displaced<'v>(attached: &Attachments<'v>, order: &ClaimOrder) -> S
 
 /// The hosts of routes that a tenant's wildcard listener would take from a wider listener. The wildcard
 /// listener still serves all other hosts.
-pub(super) fn retained_hosts<'a>(attached: &'a Attachments<'_>, order: &ClaimOrder) -> RetainedHosts<'a> {
+pub(super) fn retained_hosts<'a>(
+    attached: &Attachments<'_>,
+    routes: &'a TenantUses,
+    order: &ClaimOrder,
+) -> RetainedHosts<'a> {
     let mut retained = RetainedHosts::new();
     let has_wildcard = attached
         .listeners
@@ -82,22 +148,24 @@ pub(super) fn retained_hosts<'a>(attached: &'a Attachments<'_>, order: &ClaimOrd
         return retained;
     }
 
-    for attempt in &attached.parents {
-        for binding in attempt.outcome.iter().flatten() {
-            let wide = &attached.listeners[binding.listener];
-            for host in &binding.hostnames {
-                if is_retained(attached, order, wide, host, &attempt.key.namespace) {
-                    retained.insert((binding.listener, host.as_str()));
-                }
-            }
+    for ((host, namespace), &index) in routes.covered.pairs() {
+        if is_retained(
+            attached,
+            routes,
+            order,
+            &attached.listeners[index],
+            host,
+            namespace,
+        ) {
+            retained.insert((index, host.as_str()));
         }
     }
-
     retained
 }
 
 fn is_retained(
     attached: &Attachments<'_>,
+    routes: &TenantUses,
     order: &ClaimOrder,
     wide: &GatewayListener<'_>,
     host: &str,
@@ -123,11 +191,11 @@ fn is_retained(
                 set.namespace != namespace
                     && earlier_wildcard.is_none_or(|earlier| earlier.key.namespace != set.namespace)
             });
-            is_later_tenant && !has_route_of(attached, index, namespace)
+            is_later_tenant && !routes.has_route_of(index, namespace)
         })
 }
 
-fn host_uses<'a>(attached: &'a Attachments<'_>) -> HashSet<HostUse<'a>> {
+fn listener_uses<'a>(attached: &'a Attachments<'_>) -> HashSet<HostUse<'a>> {
     let mut uses = HashSet::new();
     for contender in attached
         .listeners
@@ -142,30 +210,10 @@ fn host_uses<'a>(attached: &'a Attachments<'_>) -> HashSet<HostUse<'a>> {
         ));
     }
 
-    for attempt in &attached.parents {
-        for binding in attempt.outcome.iter().flatten() {
-            let at = &attached.listeners[binding.listener];
-            if is_contender(at) {
-                let hosts = binding.hostnames.iter();
-                uses.extend(hosts.map(|host| HostUse::new(at, host, &attempt.key.namespace)));
-            }
-        }
-    }
-
     uses
 }
 
 /// Whether the listener would be served if it won its hostname.
 fn is_contender(listener: &GatewayListener<'_>) -> bool {
     listener.has_port() || listener.accepted == Err(Unaccepted::HostnameConflict)
-}
-
-/// Whether a namespace has attached a route to a listener, and so consents to it.
-fn has_route_of(attached: &Attachments<'_>, listener: usize, namespace: &str) -> bool {
-    attached
-        .parents
-        .iter()
-        .filter(|attempt| attempt.key.namespace == namespace)
-        .flat_map(|attempt| attempt.outcome.iter().flatten())
-        .any(|binding| binding.listener == listener)
 }

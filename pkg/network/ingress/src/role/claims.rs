@@ -13,18 +13,22 @@ use svcnet_ports::{Claim, Entry, Holder, Ledger, Port, Reach, Refusal, Role};
 use svcnet_runtime::events::reference;
 
 use crate::desired::Desired;
-use crate::gateway::attach::attach;
+use crate::gateway::attach::listeners;
 use crate::gateway::challenge_port::CHALLENGE_PORT;
-use crate::gateway::ports::{PORTS, PortUse, gateway_ports, service_key};
+use crate::gateway::ports::{PORTS, PortUse, gateway_ports_with_holders, service_key};
 use crate::role::entrances::EntrancePort;
 use crate::view::View;
 
+/// No more objects than this get an Event about a port.
+const WAITING_INGRESSES_MAX: usize = 50;
+
 /// The claims for Gateways and `tcp-services`, oldest first. Forwarded ports are included only if
 /// `with_forwarded` is set.
-pub(super) fn for_gateways(view: &View, with_forwarded: bool) -> Vec<Claim> {
-    let attached = attach(view);
+pub(super) fn for_gateways(view: &View, desired: &Desired, with_forwarded: bool) -> Vec<Claim> {
+    let attached = listeners(view);
+    let ports = gateway_ports_with_holders(view, &attached, desired.services.has_load_balancer(), []);
     let mut claims = Vec::new();
-    for request in gateway_ports(view, &attached).requests() {
+    for request in ports.requests() {
         let holder = request
             .gateway
             .map_or(Holder::Ingress, |key| Holder::Gateway(key.to_string()));
@@ -166,7 +170,7 @@ pub(super) fn waiting_objects<'a>(
     }
 
     if !ingress_refusals.is_empty() {
-        for key in desired.at_default_entrance(view) {
+        for key in desired.at_default_entrance().take(WAITING_INGRESSES_MAX) {
             let Some(ingress) = view.ingresses.get(key) else {
                 continue;
             };

@@ -3,11 +3,11 @@
 
 mod claims;
 mod entrances;
+mod expiry;
 mod ports;
 mod problems;
 pub(crate) mod restart;
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use svcnet_model::types::ObjectKey;
 use svcnet_model::wellknown::component;
 use svcnet_ports::{Arbiter, Ledger, Role, WaitingEvents};
 use svcnet_runtime::feature::Faults;
-use svcnet_runtime::ops::series::{Gauge, Labels};
 use svcnet_runtime::{Component, Context, await_or_pending};
 use svcnet_runtime::{Reconciler, SyncError, Trigger, reconcile};
 use tokio::sync::watch;
@@ -33,6 +32,7 @@ use crate::desired::Desired;
 use crate::gateway::challenge_port;
 use crate::role::claims::GrantedPorts;
 use crate::role::entrances::{EntrancePort, Nodes};
+use crate::role::expiry::ExpiryGauges;
 use crate::role::ports::Ports;
 use crate::role::problems::Reporter;
 use crate::role::restart::{Restart, WITHDRAW_DELAY, WITHDRAW_TIMEOUT};
@@ -80,8 +80,9 @@ pub struct IngressRole {
     /// The certificate for hosts that have none, unless a valid default Secret is configured.
     self_signed: Certificate,
     problems: Reporter,
-    /// The expiry time of each host's certificate.
-    expiry_gauges: Vec<Gauge>,
+    expiry_gauges: ExpiryGauges,
+    /// The result of [`certificate_problems`]; `None` if it is outdated.
+    certificate_problems: Option<Vec<String>>,
     ports: Ports,
     arbiter: Arbiter,
     decisions: watch::Receiver<Arc<Ledger>>,
@@ -197,7 +198,8 @@ impl IngressRole {
             server,
             self_signed,
             problems: Reporter::new(context.health.clone()),
-            expiry_gauges: Vec::new(),
+            expiry_gauges: ExpiryGauges::default(),
+            certificate_problems: None,
             ports: Ports::default(),
             decisions: arbiter.subscribe(),
             applied_ledger: Arc::default(),
@@ -289,12 +291,13 @@ impl IngressRole {
         {
             all.push(claims::for_challenges());
         }
-        all.extend(claims::for_gateways(view, self.host_ports));
+        all.extend(claims::for_gateways(view, &self.desired, self.host_ports));
         all.extend(entrance_ports.iter().map(claims::for_entrance));
 
         let ledger = self.arbiter.claim(Role::Ingress, all).await;
         let granted = GrantedPorts::of(&ledger);
-        self.desired.set_port_holders(view, granted.holders());
+        let affected = self.desired.set_port_holders(view, granted.holders());
+        self.problems.stale.add(affected);
         self.events.update(claims::waiting_objects(
             &ledger,
             view,
@@ -365,6 +368,15 @@ impl IngressRole {
         }
     }
 
+    fn update_tables(&mut self) {
+        let changes = &self.watches.changes;
+        if changes.all || !changes.secrets.is_empty() || !changes.objects.ingresses.is_empty() {
+            self.certificate_problems = None;
+        }
+
+        self.problems.stale.add(self.watches.update(&mut self.desired));
+    }
+
     fn sync_default_certificate(&self) {
         let view = &self.watches.view;
         let secret = view
@@ -428,17 +440,9 @@ impl Reconciler for IngressRole {
         self.server
             .set_unavailable_certificates(unavailable_hosts(&self.watches, None));
 
-        let previous_certificates = certificates(&self.desired);
-        self.desired.order = self.watches.claim_order();
-        self.desired
-            .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
-
+        self.update_tables();
         let served = self.desired.problems.len();
-        let has_ingresses = self
-            .desired
-            .at_default_entrance(&self.watches.view)
-            .next()
-            .is_some();
+        let has_ingresses = self.desired.at_default_entrance().next().is_some();
         let uses_shared_ports = has_ingresses || self.desired.table.has_gateways;
         let entrance_ports = match &self.nodes {
             Some(nodes) => nodes.ports(&self.watches),
@@ -463,10 +467,8 @@ impl Reconciler for IngressRole {
             self.has_published = true;
         }
 
-        let current_certificates = certificates(&self.desired);
-        let previous = previous_certificates.iter().map(Arc::as_ptr);
-        if previous.ne(current_certificates.iter().map(Arc::as_ptr)) {
-            self.expiry_gauges = expiry_gauges(&current_certificates);
+        if self.expiry_gauges.update(&self.desired) {
+            self.certificate_problems = None;
         }
         self.server.measure();
         if std::mem::take(&mut self.watches.may_change_problems) {
@@ -479,7 +481,10 @@ impl Reconciler for IngressRole {
 
         self.component.set_facts(Facts {
             ingresses: served,
-            certificate_problems: certificate_problems(&self.desired, &self.watches),
+            certificate_problems: self
+                .certificate_problems
+                .get_or_insert_with(|| certificate_problems(&self.desired, &self.watches))
+                .clone(),
             default_certificate: default_certificate(&self.watches),
             log: self.log_socket.clone(),
             ports: ports.iter().map(|port| port.number).collect(),
@@ -526,35 +531,14 @@ impl Reconciler for IngressRole {
 
     /// Always syncs, to retry listeners that failed to open and writes that failed while the server was down.
     fn check(&mut self) -> Trigger {
-        // For the problems that depend on requests and endpoints.
+        // For the problems that depend on requests, endpoints and the time.
         self.watches.may_change_problems = true;
+        self.certificate_problems = None;
         if let Some(sources) = &self.sources {
             sources.addresses.restore();
         }
         Trigger::Sync
     }
-}
-
-/// The certificates of an entrance, by host.
-type Certificates = Arc<HashMap<String, Arc<Certificate>>>;
-
-fn certificates(desired: &Desired) -> Vec<Certificates> {
-    desired.tables().map(|table| table.certificates.clone()).collect()
-}
-
-fn expiry_gauges(certificates: &[Certificates]) -> Vec<Gauge> {
-    certificates
-        .iter()
-        .flat_map(|by_host| by_host.iter())
-        .map(|(host, certificate)| {
-            let labels = Labels::new(&[("host", host)]);
-            Gauge::open(
-                "nginx_ingress_controller_ssl_expire_time_seconds",
-                &labels,
-                certificate.expires as f64,
-            )
-        })
-        .collect()
 }
 
 fn waiting_for(name: &ObjectName) -> SyncError {

@@ -11,10 +11,12 @@ use tokio::time::{Instant, sleep_until};
 use crate::dataplane::responses::RouteResponses;
 use crate::desired::Desired;
 use crate::desired::problem::format_rule;
-use crate::inspect::problems::{Problems, REQUESTS, ROUTES, SETTINGS};
+use crate::inspect::problems::{ProblemCache, Problems, REQUESTS, ROUTES, SETTINGS};
+use crate::view::gateway::RouteKind;
+use crate::view::selection::Selection;
 use crate::watch::feed::Watches;
 
-/// Collecting problems visits all objects, so it must not happen for each change. The delay also lets the
+/// Publishing copies all problems, so it must not happen for each change. The delay also lets the
 /// other objects of a manifest arrive.
 const DELAY: Duration = Duration::from_secs(1);
 /// How long a failure is remembered without further requests.
@@ -23,6 +25,9 @@ const FAILURE_TTL: Duration = Duration::from_secs(600);
 pub(super) struct Reporter {
     health: Health,
     due: Option<Instant>,
+    /// The objects to check with the next publication.
+    pub(super) stale: Selection,
+    cache: ProblemCache,
     failures: Failures,
 }
 
@@ -36,6 +41,8 @@ impl Reporter {
         Self {
             health,
             due: None,
+            stale: Selection::default(),
+            cache: ProblemCache::default(),
             failures: Failures::default(),
         }
     }
@@ -53,18 +60,16 @@ impl Reporter {
         let view = &watches.view;
 
         self.failures.update(responses);
-        let existing: BTreeSet<_> = view
-            .gateway
-            .routes()
-            .map(|(kind, key, _)| (kind.name(), key))
-            .collect();
         self.failures.0.retain(|(kind, key), _| match kind.as_str() {
             "Ingress" => desired.problems.contains_key(key),
-            kind => existing.contains(&(kind, key)),
+            kind => RouteKind::ALL
+                .into_iter()
+                .any(|known| known.name() == kind && view.gateway.routes_of(known).get(key).is_some()),
         });
 
         let unavailable = watches.referenced.unavailable_secrets().collect();
-        let Problems { settings, routes } = Problems::of(view, desired, &unavailable);
+        let stale = std::mem::take(&mut self.stale);
+        let Problems { settings, routes } = self.cache.update(view, desired, stale, &unavailable);
         Feature::new(Vec::new(), settings).publish(&self.health, SETTINGS);
         Feature::new(Vec::new(), routes).publish(&self.health, ROUTES);
 

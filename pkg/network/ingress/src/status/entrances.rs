@@ -18,6 +18,7 @@ use crate::gateway::services::{
 };
 use crate::view::View;
 use crate::view::entrance::{Entrance, Entrances};
+use crate::view::selection::Selection;
 
 /// The nodes that listen for each entrance, by the name of its Service.
 pub(crate) type EntranceNodes = BTreeMap<String, Vec<ServingNode>>;
@@ -168,18 +169,18 @@ fn build_service(owner: &SliceOwner<'_>, entrance: &Entrance, targets: &BTreeMap
 
 impl PublishedAddresses {
     /// Plans the addresses of the Ingresses that have or had an entrance.
-    pub(crate) fn plan(&mut self, view: &View, entrances: &Entrances) -> Vec<Operation> {
-        let previous = std::mem::take(&mut self.0);
-        if entrances.classes.is_empty() && previous.is_empty() {
-            return Vec::new();
-        }
-
+    pub(crate) fn plan(&mut self, view: &View, entrances: &Entrances, objects: &Selection) -> Vec<Operation> {
         let mut operations = Vec::new();
-        for (key, ingress) in view.ingresses.iter() {
+        for key in &objects.ingresses {
+            let previous = self.0.remove(key);
+            let Some(ingress) = view.ingresses.get(key) else {
+                continue;
+            };
+
             let desired: &[String] = match view.entrance(&ingress.class) {
                 Some(name) if entrances.problem(name).is_some() => &[],
                 Some(name) => view.entrance_addresses(name),
-                None if previous.get(key) == Some(&ingress.addresses) && !view.serves(&ingress.class) => &[],
+                None if previous.as_ref() == Some(&ingress.addresses) && !view.serves(&ingress.class) => &[],
                 None => continue,
             };
 
@@ -205,16 +206,15 @@ impl PublishedAddresses {
     }
 }
 
-/// Plans the Events of Ingresses whose entrance is not served. `reported` holds the messages that already
-/// have an Event.
-pub(crate) fn plan_events(
+/// Why each entrance is not served, if it is not.
+pub(crate) fn obstacles(
     view: &View,
     entrances: &Entrances,
     rejections: &Rejections,
-    reported: &BTreeSet<(ObjectKey, String)>,
-) -> Vec<Operation> {
+) -> BTreeMap<String, String> {
     let without_ports = objects(view, entrances, &EntranceNodes::new()).without_ports;
-    let mut operations = Vec::new();
+
+    let mut obstacles = BTreeMap::new();
     for name in view.entrances() {
         let service = entrance_service(name);
         let message = match (entrances.problem(name), rejections.get(&service)) {
@@ -226,19 +226,32 @@ pub(crate) fn plan_events(
             (None, None) => continue,
         };
 
-        for (key, ingress) in view.ingresses.iter() {
-            let is_affected = view.entrance(&ingress.class) == Some(name);
-            if is_affected && !reported.contains(&(key.clone(), message.clone())) {
-                operations.push(Operation::Report {
-                    ingress: key.clone(),
-                    uid: ingress.uid.clone(),
-                    reason: "EntranceUnavailable",
-                    message: message.clone(),
-                });
-            }
+        obstacles.insert(name.to_string(), message);
+    }
+    obstacles
+}
+
+/// Plans the Events of Ingresses whose entrance is not served. `reported` holds the messages that already
+/// have an Event.
+pub(crate) fn plan_events(
+    view: &View,
+    objects: &Selection,
+    obstacles: &BTreeMap<String, String>,
+    reported: &BTreeSet<(ObjectKey, String)>,
+) -> Vec<Operation> {
+    let mut operations = Vec::new();
+    for (key, ingress) in objects.ingresses_in(view) {
+        if let Some(message) = view.entrance(&ingress.class).and_then(|name| obstacles.get(name))
+            && !reported.contains(&(key.clone(), message.clone()))
+        {
+            operations.push(Operation::Report {
+                ingress: key.clone(),
+                uid: ingress.uid.clone(),
+                reason: "EntranceUnavailable",
+                message: message.clone(),
+            });
         }
     }
-
     operations
 }
 

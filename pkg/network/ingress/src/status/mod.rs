@@ -1,6 +1,7 @@
 //! Everything that the ingress writes to the API: addresses, Events, conditions, built-in objects and its own
 //! Pods.
 
+mod backlog;
 pub(crate) mod built_in;
 pub(crate) mod certificate_problem;
 pub(crate) mod certificate_status;

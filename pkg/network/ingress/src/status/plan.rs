@@ -11,6 +11,7 @@ use crate::desired::problem::Problem;
 use crate::gateway::forwards::of_config_maps;
 use crate::nginx::annotations::Effect;
 use crate::view::View;
+use crate::view::selection::Selection;
 use crate::{CONTROLLER, NAMESPACE};
 
 /// A change of an object.
@@ -57,12 +58,13 @@ pub(crate) fn addresses(view: &View, service: &ObjectKey, nodes: &BTreeSet<IpAdd
 /// Plans the operations. `reported` holds the messages that already have an Event.
 pub(crate) fn plan(
     view: &View,
+    objects: &Selection,
     problems: &BTreeMap<ObjectKey, Vec<Problem>>,
     addresses: &[String],
     reported: &BTreeSet<(ObjectKey, String)>,
 ) -> Vec<Operation> {
     let mut operations = Vec::new();
-    for (key, ingress) in view.ingresses.iter() {
+    for (key, ingress) in objects.ingresses_in(view) {
         let served = problems.get(key);
         // If an Ingress now belongs to another controller, leave that controller's addresses unchanged.
         let desired = match served {
@@ -215,7 +217,13 @@ mod tests {
     fn planned_operations(view: &View) -> Vec<String> {
         let nodes = [[192, 0, 2, 1].into()].into();
         let addresses = addresses(view, &service_key(), &nodes);
-        let operations = plan(view, &desired(view).problems, &addresses, &BTreeSet::new());
+        let operations = plan(
+            view,
+            &Selection::all(view),
+            &desired(view).problems,
+            &addresses,
+            &BTreeSet::new(),
+        );
         operations.iter().map(ToString::to_string).collect()
     }
 

@@ -2,6 +2,8 @@
 //! runs with the controllers. Several instances may run at once, because all write the same values. Under
 //! another API server it runs with the agents, and only the leader writes.
 
+mod statuses;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -27,15 +29,13 @@ use crate::gateway::forwards::{self, Forward};
 use crate::gateway::object_writer::{DesiredObjects, ObjectWriter, WriterHandle, contains};
 use crate::gateway::retry_support::RetrySupport;
 use crate::gateway::services::Kind;
-use crate::gateway::status::{Addresses, Write};
+use crate::status::backlog::Backlog;
 use crate::status::built_in::{BuiltIn, BuiltInObjects};
 use crate::status::entrances::{self, PublishedAddresses};
-use crate::status::plan::{Operation, addresses, config_map, config_messages, plan};
+use crate::status::plan::{Operation, addresses, config_map};
 use crate::status::serving_nodes::ServingNodes;
-use crate::view::gateway::{GATEWAYS, LISTENER_SETS, TLS_POLICIES};
 use crate::watch::feed::Watches;
 use crate::watch::pod_endpoints::PodEndpoints;
-use crate::watch::referenced_objects::ObjectName;
 use crate::{CONTROLLER, NAMESPACE};
 
 /// The source of the Events.
@@ -46,6 +46,7 @@ const CREATION_WAIT: Duration = Duration::from_secs(5);
 pub struct Publisher {
     watches: Watches,
     desired: Desired,
+    backlog: Backlog,
     nodes: ServingNodes,
     client: kube::Client,
     /// The Service whose addresses Ingresses get.
@@ -92,6 +93,7 @@ impl Publisher {
         Self {
             watches: Watches::subscribe(context, false),
             desired: Desired::default(),
+            backlog: Backlog::default(),
             nodes: ServingNodes::subscribe(context, create),
             client: context.client.clone(),
             built_in: BuiltInObjects::new(built_in),
@@ -149,6 +151,7 @@ impl Publisher {
     }
 
     async fn apply(&mut self, operation: Operation) -> Result<(), kube::Error> {
+        tracing::debug!(op = %operation, "writing");
         match operation {
             Operation::SetAddresses { ingress, addresses } => {
                 let entries: Vec<Value> = addresses
@@ -248,7 +251,7 @@ impl Publisher {
     /// The Services whose pods receive connections directly, bypassing the ingress.
     fn forwarded_services(&self) -> BTreeSet<ObjectKey> {
         let view = &self.watches.view;
-        let attached = gateway::attach::attach(view);
+        let attached = gateway::attach::attach_forwarded(view);
         let gateway_forwards = view
             .gateway
             .own_gateways()
@@ -274,7 +277,8 @@ impl Publisher {
             objects.extend(forwards::slices(view, &self.service, &json!([]), ports, pods));
         }
 
-        let mut obsolete = gateway::services::obsolete(view, &objects);
+        let mut obsolete = Vec::from_iter(self.desired.services.of_gateways.iter().cloned());
+        obsolete.retain(|key| !objects.contains_key(&(Kind::Service, key.clone())));
         obsolete.extend(entrances.obsolete);
 
         let missing = objects
@@ -285,86 +289,6 @@ impl Publisher {
             obsolete,
             objects,
         }
-    }
-
-    /// The addresses and Events of Ingresses that are still to be written.
-    fn plan_ingresses(&mut self, addresses: &[String]) -> Vec<Operation> {
-        let view = &self.watches.view;
-        let current = config_messages(view);
-        self.reported.retain(|(object, text)| {
-            view.ingresses.get(object).is_some()
-                || (*object == config_map() && current.iter().any(|message| message.text == *text))
-        });
-
-        // A Secret or ConfigMap that has not been loaded yet would be reported as missing, so defer Events.
-        let is_complete = self.watches.referenced.unknown().next().is_none();
-        let mut operations = plan(view, &self.desired.problems, addresses, &self.reported);
-        operations.retain(|operation| is_complete || matches!(operation, Operation::SetAddresses { .. }));
-
-        let entrances = &self.watches.entrances;
-        let rejections = self.writer_handle.rejections.borrow();
-        operations.extend(self.entrance_addresses.plan(view, entrances));
-        operations.extend(entrances::plan_events(
-            view,
-            entrances,
-            &rejections,
-            &self.reported,
-        ));
-        operations
-    }
-
-    /// The statuses of the Gateway API that differ.
-    fn plan_statuses(&self, shared: &[String]) -> Vec<Write> {
-        let view = &self.watches.view;
-        let addresses = Addresses {
-            shared,
-            nodes: &self.nodes.nodes(),
-            refused: &self.writer_handle.rejections.borrow(),
-        };
-        let has_retry = self.retry_support.as_ref().map_or(Some(true), RetrySupport::get);
-        let mut writes = gateway::status::plan_for_api(
-            view,
-            addresses,
-            &self.desired.order,
-            has_retry,
-            &gateway::publisher::now(),
-        );
-
-        // The conditions of these kinds would report an unknown certificate as missing.
-        let has_unknown_reference = self.watches.referenced.unknown().any(|name| match name {
-            ObjectName::Secret(key) => view.gateway.secrets_needed().any(|needed| needed == *key),
-            ObjectName::ConfigMap(key) => view.gateway.config_maps_needed().any(|needed| needed == *key),
-        });
-        if has_unknown_reference {
-            writes.retain(|write| ![GATEWAYS, LISTENER_SETS, TLS_POLICIES].contains(&write.resource));
-        }
-
-        writes
-    }
-
-    /// Writes the statuses and Events of Ingresses and of the Gateway API.
-    async fn write_statuses(
-        &mut self,
-        addresses: &[String],
-        deferred: &mut DeferredError,
-    ) -> Result<(), kube::Error> {
-        for operation in self.plan_ingresses(addresses) {
-            tracing::debug!(op = %operation, "writing");
-            deferred.defer(self.apply(operation).await)?;
-        }
-
-        if !self.watches.view.gateway.classes.is_empty()
-            && let Some(support) = &mut self.retry_support
-        {
-            support.refresh(&self.client).await;
-        }
-
-        for status in self.plan_statuses(addresses) {
-            tracing::debug!(%status, "writing");
-            deferred.defer(gateway::publisher::write(&self.client, &status).await)?;
-        }
-
-        Ok(())
     }
 }
 
@@ -451,15 +375,16 @@ impl Reconciler for Publisher {
         let forwarded = self.forwarded_services();
         self.pods.track(&self.client, forwarded).await?;
 
-        self.desired.order = self.watches.claim_order();
-        self.desired
-            .update(&self.watches.view, &std::mem::take(&mut self.watches.changes));
+        let affected = self.watches.update(&mut self.desired);
+        self.prune_reported(&affected);
+        self.backlog.add(affected);
 
         if self
             .is_leader
             .as_ref()
             .is_some_and(|is_leader| !*is_leader.borrow())
         {
+            self.backlog = Backlog::default();
             self.writer_handle.set(None);
             self.component.ready();
             return Ok(());
@@ -471,11 +396,7 @@ impl Reconciler for Publisher {
             .set(Some(self.desired_objects(&addresses, &ports)));
 
         // Gateways and entrances have Services of their own, which need the addresses of the pool.
-        let has_ingresses = self
-            .desired
-            .at_default_entrance(&self.watches.view)
-            .next()
-            .is_some();
+        let has_ingresses = self.desired.at_default_entrance().next().is_some();
         let needs_service = has_ingresses || !ports.is_empty();
         let mut deferred = DeferredError::default();
         let created = self
@@ -493,7 +414,11 @@ impl Reconciler for Publisher {
     }
 
     fn check(&mut self) -> Trigger {
-        Trigger::Nothing
+        if self.backlog.retry_unconfirmed() {
+            Trigger::Sync
+        } else {
+            Trigger::Nothing
+        }
     }
 }
 

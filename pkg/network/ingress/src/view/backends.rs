@@ -1,6 +1,5 @@
 //! Resolves the backend of an Ingress to the addresses of its endpoints.
 
-use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -8,43 +7,51 @@ use svcnet_model::types::ObjectKey;
 
 use crate::routing::blocked_addresses::blocked_literal;
 use crate::routing::table::{Backend, Endpoints, Unavailable};
-use crate::view::{BackendRef, PortRef, Service, ServicePort, Slice, View};
+use crate::view::service_index::ServiceIndex;
+use crate::view::{BackendRef, PortRef, Service, ServicePort, View};
 
-/// The backends of a table; routes to the same port of a Service share one.
+/// Resolves backends. Routes to the same port of a Service share its endpoints and its round-robin counter.
 pub(crate) struct Backends<'v> {
     view: &'v View,
-    slices: HashMap<&'v ObjectKey, Vec<&'v Slice>>,
-    cache: HashMap<(ObjectKey, PortRef), Arc<Backend>>,
+    services: &'v mut ServiceIndex,
+    used: Vec<Arc<Backend>>,
 }
 
 impl<'v> Backends<'v> {
-    pub(crate) fn new(view: &'v View) -> Self {
-        let mut slices: HashMap<_, Vec<_>> = HashMap::new();
-        for (_, slice) in view.slices.iter() {
-            slices.entry(&slice.service).or_default().push(slice);
-        }
-
+    pub(crate) fn new(view: &'v View, services: &'v mut ServiceIndex) -> Self {
         Self {
             view,
-            slices,
-            cache: HashMap::new(),
+            services,
+            used: Vec::new(),
         }
     }
 
     pub(crate) fn get(&mut self, namespace: &str, backend: &BackendRef) -> Arc<Backend> {
-        let key = (ObjectKey::new(namespace, &backend.service), backend.port.clone());
-        if let Some(cached) = self.cache.get(&key) {
-            return cached.clone();
+        let resolved = self.resolve(ObjectKey::new(namespace, &backend.service), &backend.port);
+        self.used.push(resolved.clone());
+        resolved
+    }
+
+    fn resolve(&mut self, service: ObjectKey, port: &PortRef) -> Arc<Backend> {
+        let mut known = self.services.backends.get(&service).into_iter().flatten();
+        if let Some(backend) = known.find(|backend| backend.port == *port) {
+            return backend.clone();
         }
 
-        let (service, port) = &key;
         let resolved = Arc::new(Backend {
             service: service.clone(),
             port: port.clone(),
-            endpoints: self.endpoints(service, port),
+            endpoints: self.endpoints(&service, port),
             turn: 0.into(),
         });
-        self.cache.insert(key, resolved.clone());
+        // Nothing would evict the others, such as those of a Service that does not exist.
+        if matches!(resolved.endpoints, Ok(Endpoints::Addresses(_))) {
+            self.services
+                .backends
+                .entry(service)
+                .or_default()
+                .push(resolved.clone());
+        }
         resolved
     }
 
@@ -73,17 +80,9 @@ impl<'v> Backends<'v> {
         Some(self.get(&service.namespace, &backend))
     }
 
-    /// All endpoints of the backends.
-    pub(crate) fn addresses(&self) -> HashSet<SocketAddr> {
-        self.cache
-            .values()
-            .filter_map(|backend| match &backend.endpoints {
-                Ok(Endpoints::Addresses(addresses)) => Some(addresses),
-                Ok(Endpoints::Name { .. }) | Err(_) => None,
-            })
-            .flatten()
-            .copied()
-            .collect()
+    /// The backends that were requested since the last call.
+    pub(crate) fn take_used(&mut self) -> Vec<Arc<Backend>> {
+        std::mem::take(&mut self.used)
     }
 
     fn endpoints(&self, key: &ObjectKey, port: &PortRef) -> Result<Endpoints, Unavailable> {
@@ -96,7 +95,7 @@ impl<'v> Backends<'v> {
 
         let mut ready = Vec::new();
         let mut terminating = Vec::new();
-        for slice in self.slices.get(key).into_iter().flatten() {
+        for slice in self.services.slices(self.view, key) {
             let number = match slice.ports.get(&port.name) {
                 Some(number) if slice.v6 == service.v6 => *number,
                 _ => continue,

@@ -5,6 +5,8 @@ pub(crate) mod backends;
 pub(crate) mod entrance;
 pub mod gateway;
 mod ignored;
+pub(crate) mod selection;
+pub(crate) mod service_index;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -240,22 +242,28 @@ impl View {
     pub fn secrets_needed(&self) -> impl Iterator<Item = ObjectKey> {
         self.served_ingresses()
             .flat_map(|(key, ingress)| ingress.secrets().map(|name| ObjectKey::new(&key.namespace, name)))
-            .chain(self.default_certificate.clone())
-            .chain(self.gateway.secrets_needed())
+            .chain(self.shared_secrets())
     }
 
     /// The ConfigMaps with headers and CAs.
     pub fn config_maps_needed(&self) -> impl Iterator<Item = ObjectKey> {
         self.served_ingresses()
-            .flat_map(|(_, ingress)| {
-                let settings = &ingress.annotations.settings;
-                settings
-                    .response_headers_from
-                    .iter()
-                    .chain(&settings.external_auth.request_headers_from)
-                    .cloned()
-            })
-            .chain(self.gateway.config_maps_needed())
+            .flat_map(|(_, ingress)| ingress.config_maps().cloned())
+            .chain(self.shared_config_maps())
+    }
+
+    /// The Secrets that are needed whatever the Ingresses are.
+    pub(crate) fn shared_secrets(&self) -> impl Iterator<Item = ObjectKey> {
+        self.default_certificate
+            .iter()
+            .cloned()
+            .chain(self.gateway.secrets_needed())
+    }
+
+    /// The ConfigMaps that are needed whatever the Ingresses are.
+    pub(crate) fn shared_config_maps(&self) -> impl Iterator<Item = ObjectKey> {
+        self.gateway
+            .config_maps_needed()
             .chain(self.defaults.headers.response_from.clone())
             .chain(self.defaults.headers.request_from.clone())
     }
@@ -282,6 +290,14 @@ impl Ingress {
             .map(|tls| tls.secret.as_str())
             .chain([passwords, &settings.backend_secret, &settings.client_auth.secret])
             .filter(|name| !name.is_empty() && !name.contains('/'))
+    }
+
+    pub(crate) fn config_maps(&self) -> impl Iterator<Item = &ObjectKey> {
+        let settings = &self.annotations.settings;
+        settings
+            .response_headers_from
+            .iter()
+            .chain(&settings.external_auth.request_headers_from)
     }
 
     pub fn of(object: &networking::Ingress) -> Self {

@@ -16,11 +16,12 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::converted::ConvertedWatch;
-use crate::desired::Changes;
+use crate::desired::{Changes, Desired};
 use crate::gateway;
 use crate::gateway::forwards::CONFIG_MAPS;
 use crate::routing::defaults::Defaults;
 use crate::view::entrance::{Entrance, EntranceService, Entrances};
+use crate::view::selection::Selection;
 use crate::view::{self, View};
 use crate::watch::referenced_objects::{ObjectName, ReferencedObjects};
 use crate::{CONTROLLER, NAMESPACE};
@@ -50,14 +51,13 @@ pub(crate) struct Watches {
     pub(crate) entrances: Entrances,
     /// The changes since the last update of the table.
     pub(crate) changes: Changes,
-    /// Set by every change except those of endpoints, which are frequent and rarely cause a problem.
+    /// Set by every change that can cause a problem, except those of endpoints, which are frequent.
     pub(crate) may_change_problems: bool,
     pub(crate) referenced: ReferencedObjects,
     configs: Index<Config>,
     /// Whether the default certificate is that of ACME, because no flag sets another one.
     uses_wildcard: bool,
-    /// The claims to hosts. The watch has at most one object.
-    claim_orders: Index<Arc<ClaimOrder>>,
+    claim_order: Arc<ClaimOrder>,
     awaits_claims: bool,
     claims_deadline: Option<Instant>,
     ingresses: ConvertedWatch<Ingress, view::Ingress>,
@@ -95,7 +95,7 @@ impl Watches {
             ),
             configs: Index::default(),
             uses_wildcard: false,
-            claim_orders: Index::default(),
+            claim_order: Arc::default(),
             awaits_claims: true,
             claims_deadline: if claims_may_be_uncached {
                 Some(Instant::now() + CLAIMS_TIMEOUT)
@@ -129,10 +129,11 @@ impl Watches {
             }
         };
 
-        let mut is_endpoints = false;
+        let mut affects_problems = true;
         let changes = tokio::select! {
             Some(change) = self.ingresses.recv() => {
-                Changes::of_ingresses(change.apply_to(&mut view.ingresses))
+                let updates = change.apply_to(&mut view.ingresses);
+                Changes::of_watched_ingresses(view, updates)
             }
             Some(change) = self.classes.recv() => {
                 let entrances = self.entrances.classes.take(change.clone(), Entrance::of);
@@ -144,39 +145,38 @@ impl Watches {
                 let entrances = self.entrances.services.take(change.clone(), EntranceService::of);
                 let updates = view.services.take(change, |object| Some(view::Service::of(object)));
                 let keys = updates.into_iter().map(|update| update.key);
-                Changes::of_services(keys.chain(entrances.into_iter().map(|update| update.key)))
+                let services = keys.chain(entrances.into_iter().map(|update| update.key)).collect();
+                Changes { services, ..Changes::default() }
             }
 
             Some(change) = slices => {
-                is_endpoints = true;
+                affects_problems = false;
                 let updates = view.slices.take(change, view::Slice::of);
-                let new = updates.iter().filter_map(|update| view.slices.get(&update.key));
-                let slices = updates.iter().filter_map(|update| update.old.as_ref()).chain(new);
-                Changes::of_services(slices.map(|slice| slice.service.clone()))
+                Changes::of_slices(view, updates)
             }
-
             Some(change) = self.config_maps.recv() => {
-                let changed = !change.apply_to(&mut self.configs).is_empty();
+                let updates = change.apply_to(&mut self.configs);
+                let used_wildcard = self.uses_wildcard;
                 self.apply_config_maps();
-                all_changes_if(changed)
-            }
 
+                // The challenges of ACME are not part of the table.
+                let all = used_wildcard != self.uses_wildcard
+                    || updates.iter().any(|update| update.key.name != acme::CONFIG_MAP);
+                Changes { all, needs_sync: !updates.is_empty(), ..Changes::default() }
+            }
             Some(change) = self.claims.recv() => {
-                let updates = self.claim_orders.take(change, |map| Some(Arc::new(ClaimOrder::of(map))));
-
-                let has_gateways = view.gateway.own_gateways().next().is_some();
-                let was_awaited = std::mem::take(&mut self.awaits_claims);
+                affects_problems = view.defaults.ssl_passthrough || !view.gateway.listener_sets.is_empty();
+                let claims = Arc::make_mut(&mut self.claim_order).observe(change).into_iter().collect();
                 self.claims_deadline = None;
-                all_changes_if(has_gateways && (was_awaited || !updates.is_empty()))
+                Changes { claims, needs_sync: std::mem::take(&mut self.awaits_claims), ..Changes::default() }
             }
-
             () = await_or_pending(self.claims_deadline.map(sleep_until)) => {
                 self.awaits_claims = false;
                 self.claims_deadline = None;
                 Changes::all()
             }
 
-            Some(changed) = self.gateway.next(&mut view.gateway) => all_changes_if(changed),
+            Some(updates) = self.gateway.next(&mut view.gateway) => Changes::of_gateway_api(updates),
 
             // A missing object counts as a change too: routes may have been waiting for that result.
             (name, object) = self.referenced.next() => {
@@ -192,7 +192,7 @@ impl Watches {
         };
 
         let is_relevant = !changes.is_empty();
-        self.may_change_problems |= is_relevant && !is_endpoints;
+        self.may_change_problems |= is_relevant && affects_problems;
         self.changes.add(changes);
         Some(is_relevant)
     }
@@ -219,8 +219,11 @@ impl Watches {
 
     /// Watches the Secrets and ConfigMaps that Ingresses currently refer to.
     pub(crate) fn watch_referenced(&mut self) {
-        if self.changes.may_change_references() {
+        let changes = &self.changes;
+        if changes.all {
             self.referenced.watch(&mut self.view);
+        } else if !changes.objects.ingresses.is_empty() || !changes.namespaces.is_empty() {
+            self.referenced.update(&mut self.view, &changes.objects.ingresses);
         }
     }
 
@@ -239,15 +242,19 @@ impl Watches {
                 && let Ok((name, object)) = timeout_at(deadline, self.referenced.next()).await
             {
                 name.apply_to(&mut self.view, object);
-                self.changes = Changes::all();
+                self.changes.all = true;
             }
         }
         self.referenced.close_for_unknown_headers(&mut self.view);
     }
 
-    pub(crate) fn claim_order(&self) -> Arc<ClaimOrder> {
-        let recorded = self.claim_orders.iter().next();
-        recorded.map(|(_, order)| order.clone()).unwrap_or_default()
+    /// Applies the changes to the tables, and returns the objects that they affect.
+    pub(crate) fn update(&mut self, desired: &mut Desired) -> Selection {
+        desired.advance(
+            &self.view,
+            self.claim_order.clone(),
+            &std::mem::take(&mut self.changes),
+        )
     }
 
     /// The responses to pending ACME challenges, by token.

@@ -5,8 +5,9 @@ use svcnet_runtime::feature::ProblemId;
 
 use super::Refusal;
 use crate::view::View;
+use crate::view::selection::Selection;
 
-pub(super) fn all(view: &View) -> Vec<Refusal<'_>> {
+pub(super) fn of_other_kinds(view: &View) -> Vec<Refusal<'_>> {
     let objects = &view.gateway;
     let mut found = Vec::new();
 
@@ -33,7 +34,32 @@ pub(super) fn all(view: &View) -> Vec<Refusal<'_>> {
         }
     }
 
-    for (kind, key, route) in objects.routes() {
+    for (key, policy) in objects.tls_policies.iter() {
+        for (name, section) in &policy.spec.targets {
+            let target = ObjectKey::new(&key.namespace, name);
+            let text = match view.services.get(&target) {
+                None => format!("the Service {target} does not exist"),
+                Some(service)
+                    if !section.is_empty() && service.ports.iter().all(|port| port.name != *section) =>
+                {
+                    format!("the Service {target} has no port named {section}")
+                }
+                Some(_) => continue,
+            };
+            found.push(Refusal {
+                id: ProblemId::SettingIgnored,
+                ..Refusal::new("BackendTLSPolicy", key, text)
+            });
+        }
+    }
+    found
+}
+
+pub(super) fn of_routes<'v>(view: &'v View, selected: &'v Selection) -> Vec<Refusal<'v>> {
+    let objects = &view.gateway;
+    let mut found = Vec::new();
+
+    for (kind, key, route) in selected.routes_in(view) {
         for parent in &route.spec.parents {
             if let Some(gateway) = &parent.gateway
                 && objects.gateways.get(gateway).is_none()
@@ -55,23 +81,5 @@ pub(super) fn all(view: &View) -> Vec<Refusal<'_>> {
         }
     }
 
-    for (key, policy) in objects.tls_policies.iter() {
-        for (name, section) in &policy.spec.targets {
-            let target = ObjectKey::new(&key.namespace, name);
-            let text = match view.services.get(&target) {
-                None => format!("the Service {target} does not exist"),
-                Some(service)
-                    if !section.is_empty() && service.ports.iter().all(|port| port.name != *section) =>
-                {
-                    format!("the Service {target} has no port named {section}")
-                }
-                Some(_) => continue,
-            };
-            found.push(Refusal {
-                id: ProblemId::SettingIgnored,
-                ..Refusal::new("BackendTLSPolicy", key, text)
-            });
-        }
-    }
     found
 }

@@ -6,7 +6,7 @@ mod gateways;
 mod limits;
 mod update;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde_json::{Value, json};
@@ -20,18 +20,17 @@ use self::condition::{Condition, conditions};
 use self::limits::{ANCESTORS_MAX, PARENTS_MAX};
 use self::update::StatusUpdate;
 use super::CONTROLLER;
-use super::attach::{Attachments, Attempt, attach, attach_with_claims};
+use super::attach::{Attachments, Attempt, attach, listeners};
 use super::claims::Claims;
 use super::desired::check_backend_ref;
-use super::ports::{GatewayPorts, gateway_ports_with_holders};
+use super::index::RouteIndex;
+use super::ports::{GatewayPorts, gateway_ports_with_holders, has_load_balancer};
 use super::services::ServingNode;
 use super::tls_policies;
 use crate::routing::entry_point::EntryPoint;
-use crate::routing::gateway::backend_ref::BackendRef;
 use crate::view::View;
-use crate::view::gateway::rule::Rule;
-use crate::view::gateway::tls_policy::TlsPolicy;
 use crate::view::gateway::{CLASSES, Object, TLS_POLICIES};
+use crate::view::selection::Selection;
 
 /// The addresses at which the ingress and the nodes are reachable.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +40,16 @@ pub struct Addresses<'a> {
     pub nodes: &'a [ServingNode],
     /// Why the API server rejected each Gateway's Service.
     pub refused: &'a BTreeMap<ObjectKey, String>,
+}
+
+/// The inputs of all statuses.
+pub(crate) struct Planner<'v> {
+    view: &'v View,
+    index: &'v RouteIndex,
+    order: &'v ClaimOrder,
+    addresses: Addresses<'v>,
+    attached: Attachments<'v>,
+    ports: GatewayPorts<'v>,
 }
 
 /// A new status for an object.
@@ -68,47 +77,84 @@ pub fn plan(view: &View, addresses: Addresses<'_>, now: &str) -> Vec<Write> {
 
 /// Like [`plan`], but `order` decides between routes and Ingresses that have the same host.
 pub fn plan_with_claims(view: &View, addresses: Addresses<'_>, order: &ClaimOrder, now: &str) -> Vec<Write> {
-    plan_for_api(view, addresses, order, Some(true), now)
+    let all = Selection::all(view);
+    let index = RouteIndex::of(view, &all);
+    Planner::new(view, &index, order, has_load_balancer(view), addresses).plan(&all, Some(true), now)
 }
 
-/// Plans the writes. `has_retry` is whether the API server stores the `retry` field of HTTPRoutes, if known.
-pub(crate) fn plan_for_api(
-    view: &View,
-    addresses: Addresses<'_>,
-    order: &ClaimOrder,
-    has_retry: Option<bool>,
-    now: &str,
-) -> Vec<Write> {
-    let attached = attach_with_claims(view, order);
-    let holders = addresses.nodes.iter().flat_map(|node| &node.forwarded);
-    let gateway_ports = gateway_ports_with_holders(view, &attached, holders);
-    let mut writes = Vec::new();
-
-    let own_classes = view
-        .gateway
-        .classes
-        .iter()
-        .filter(|(_, class)| class.spec == CONTROLLER);
-    for (key, class) in own_classes {
-        let accepted = Condition::new(
-            "Accepted",
-            Ok("Accepted"),
-            "svcnet serves the Gateways of this class",
-        );
-
-        let old = Status::new(&class.status);
-        let status = StatusUpdate {
-            conditions: Some(conditions(class, old.conditions(), &[accepted], now)),
-            supported_features: Some(features::supported(has_retry, old)),
-            ..StatusUpdate::default()
-        };
-        push_if_changed(&mut writes, CLASSES, key, class, &status);
+impl<'v> Planner<'v> {
+    pub(crate) fn new(
+        view: &'v View,
+        index: &'v RouteIndex,
+        order: &'v ClaimOrder,
+        has_load_balancer: bool,
+        addresses: Addresses<'v>,
+    ) -> Self {
+        let attached = index.resolve(view, listeners(view), order);
+        let holders = addresses.nodes.iter().flat_map(|node| &node.forwarded);
+        let ports = gateway_ports_with_holders(view, &attached, has_load_balancer, holders);
+        Self {
+            view,
+            index,
+            order,
+            addresses,
+            attached,
+            ports,
+        }
     }
 
-    writes.extend(gateways::plan(view, &attached, &gateway_ports, addresses, now));
-    writes.extend(plan_routes(view, &attached, &gateway_ports, order, now));
-    writes.extend(plan_tls_policies(view, &attached, now));
-    writes
+    /// Whether each listener is at the address of the ingress. The statuses of routes depend on the nodes
+    /// only through this.
+    pub(crate) fn shared_listeners(&self) -> Vec<bool> {
+        self.attached
+            .listeners
+            .iter()
+            .map(|at| {
+                self.ports
+                    .of(at.gateway, at.listener.port)
+                    .contains(&EntryPoint::Ingress)
+            })
+            .collect()
+    }
+
+    /// Plans the writes for all classes, Gateways and ListenerSets, and for the selected routes and policies.
+    /// `has_retry` is whether the API server stores the `retry` field of HTTPRoutes, if known.
+    pub(crate) fn plan(&self, objects: &Selection, has_retry: Option<bool>, now: &str) -> Vec<Write> {
+        let view = self.view;
+        let mut writes = Vec::new();
+
+        let own_classes = view
+            .gateway
+            .classes
+            .iter()
+            .filter(|(_, class)| class.spec == CONTROLLER);
+        for (key, class) in own_classes {
+            let accepted = Condition::new(
+                "Accepted",
+                Ok("Accepted"),
+                "svcnet serves the Gateways of this class",
+            );
+
+            let old = Status::new(&class.status);
+            let status = StatusUpdate {
+                conditions: Some(conditions(class, old.conditions(), &[accepted], now)),
+                supported_features: Some(features::supported(has_retry, old)),
+                ..StatusUpdate::default()
+            };
+            push_if_changed(&mut writes, CLASSES, key, class, &status);
+        }
+
+        writes.extend(gateways::plan(
+            view,
+            &self.attached,
+            &self.ports,
+            self.addresses,
+            now,
+        ));
+        writes.extend(plan_routes(self, objects, now));
+        writes.extend(plan_tls_policies(view, self.index, objects, now));
+        writes
+    }
 }
 
 fn push_if_changed<T>(
@@ -152,47 +198,37 @@ fn own_conditions<'a>(entries: impl Iterator<Item = ParentStatus<'a>>, reference
         .unwrap_or_default()
 }
 
-fn plan_routes(
-    view: &View,
-    attached: &Attachments<'_>,
-    gateway_ports: &GatewayPorts<'_>,
-    order: &ClaimOrder,
-    now: &str,
-) -> Vec<Write> {
-    let mut writes = Vec::new();
-    let claims = Claims::of(view, order);
-    let mut attempts: HashMap<_, Vec<_>> = HashMap::new();
-    for attempt in &attached.parents {
-        attempts
-            .entry((attempt.kind, attempt.key))
-            .or_default()
-            .push(attempt);
-    }
+fn plan_routes(planner: &Planner<'_>, objects: &Selection, now: &str) -> Vec<Write> {
+    let Planner { view, attached, .. } = planner;
+    let is_shared = planner.shared_listeners();
+    let claims = Claims {
+        ingresses: &planner.index.ingress_hosts,
+        order: planner.order,
+    };
 
-    for (kind, key, route) in view.gateway.routes() {
+    let mut writes = Vec::new();
+    for (kind, key, route) in objects.routes_in(view) {
         let old = Status::new(&route.status);
         let mut parents = foreign_entries(old.parents());
 
         // A full list gets no further entries.
-        let mut listed: Vec<&Attempt<'_>> = attempts.remove(&(kind, key)).unwrap_or_default();
+        let mut listed = attached.attempts(&view.gateway, kind, key);
         let room = PARENTS_MAX.saturating_sub(parents.len());
         limits::truncate(&mut listed, room, |attempt| {
             own_entry(old.parents(), &attempt.parent.reference).is_some()
         });
 
-        for attempt in listed {
+        for attempt in &listed {
             let reference = &attempt.parent.reference;
             let previous = own_conditions(old.parents(), reference);
 
             // Ingresses are not served at a Gateway's dedicated address.
-            let shares_address = attempt.outcome.iter().flatten().any(|binding| {
-                let gateway_listener = &attached.listeners[binding.listener];
-                gateway_ports
-                    .of(gateway_listener.gateway, gateway_listener.listener.port)
-                    .contains(&EntryPoint::Ingress)
-            });
-            let claims = if shares_address { Some(&claims) } else { None };
-
+            let shares_address = attempt
+                .outcome
+                .iter()
+                .flatten()
+                .any(|binding| is_shared[binding.listener]);
+            let claims = shares_address.then_some(&claims);
             let desired = parent_conditions(view, attached, claims, attempt);
             parents.push(json!({
                 "parentRef": reference,
@@ -264,15 +300,9 @@ fn parent_conditions(
         conditions.push(Condition::new("PartiallyInvalid", Ok("UnsupportedValue"), text));
     }
 
-    let mut backends = rules.iter().flat_map(|rule| {
-        let backend_mirrors = rule.backends.iter().flat_map(BackendRef::mirrors);
-        let mirrors = rule
-            .mirrors
-            .iter()
-            .chain(backend_mirrors)
-            .map(|mirror| &mirror.backend);
-        required_backends(rule).chain(mirrors)
-    });
+    let mut backends = rules
+        .iter()
+        .flat_map(|rule| rule.required_backends().chain(rule.mirror_backends()));
     let unusable = backends.find_map(|backend| {
         let error = check_backend_ref(view, attempt.kind, attempt.key, backend).err()?;
         Some((error.reason(), error.describe(view, backend)))
@@ -285,22 +315,21 @@ fn parent_conditions(
     conditions
 }
 
-/// The service of a rule's ExternalAuth filter, and its backends.
-fn required_backends(rule: &Rule) -> impl Iterator<Item = &BackendRef> {
-    rule.auth_service().into_iter().chain(&rule.backends)
-}
-
 /// Plans the statuses of BackendTLSPolicies, with one ancestor for each Gateway that routes to their
 /// Services.
-fn plan_tls_policies(view: &View, attached: &Attachments<'_>, now: &str) -> Vec<Write> {
+fn plan_tls_policies(view: &View, index: &RouteIndex, objects: &Selection, now: &str) -> Vec<Write> {
     let mut writes = Vec::new();
-    for (key, policy) in view.gateway.tls_policies.iter() {
-        let gateways: BTreeSet<&ObjectKey> = attached
-            .parents
+    for key in &objects.tls_policies {
+        let Some(policy) = view.gateway.tls_policies.get(key) else {
+            continue;
+        };
+        let gateways: BTreeSet<&ObjectKey> = policy
+            .spec
+            .targets
             .iter()
-            .filter(|attempt| attempt.outcome.is_ok() && routes_to_target(attempt, key, &policy.spec))
-            .map(|attempt| attempt.gateway)
+            .flat_map(|(name, _)| index.gateways.get(&ObjectKey::new(&key.namespace, name)))
             .collect();
+
         let old = Status::new(&policy.status);
         let mut ancestors = foreign_entries(old.ancestors());
 
@@ -355,22 +384,9 @@ fn gateway_reference(gateway: &ObjectKey) -> Value {
     })
 }
 
-/// Whether a route has a backend that the policy applies to.
-fn routes_to_target(attempt: &Attempt<'_>, key: &ObjectKey, policy: &TlsPolicy) -> bool {
-    attempt
-        .route
-        .spec
-        .rules
-        .iter()
-        .flat_map(required_backends)
-        .filter_map(|backend| backend.service.as_ref().ok())
-        .filter(|service| service.namespace == key.namespace)
-        .any(|service| policy.targets.iter().any(|(name, _)| *name == service.name))
-}
-
 /// The problems of a Gateway's listeners, one sentence each.
 pub(crate) fn problems(view: &View, gateway: &ObjectKey) -> Vec<String> {
-    attach(view)
+    listeners(view)
         .of(gateway)
         .filter_map(|gateway_listener| {
             let problem = gateway_listener.problem()?;

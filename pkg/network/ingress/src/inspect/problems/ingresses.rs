@@ -14,13 +14,20 @@ use crate::nginx::annotations::values::networks;
 use crate::nginx::annotations::{Effect, Finding, is_misspelled_restriction};
 use crate::routing::path::PathMatch;
 use crate::routing::table::{Name, Unavailable};
+use crate::view::selection::Selection;
 use crate::view::{CONTROLLERS, ClassName, Ingress, View};
 
-const KIND: &str = "Ingress";
+pub(super) const KIND: &str = "Ingress";
 
-pub(super) fn add(view: &View, desired: &Desired, unavailable: &HashSet<&ObjectKey>, all: &mut Problems) {
-    for (key, problems) in &desired.problems {
-        let Some(ingress) = view.ingresses.get(key) else {
+pub(super) fn add(
+    view: &View,
+    desired: &Desired,
+    objects: &Selection,
+    unavailable: &HashSet<&ObjectKey>,
+    all: &mut Problems,
+) {
+    for (key, ingress) in objects.ingresses_in(view) {
+        let Some(problems) = desired.problems.get(key) else {
             continue;
         };
 
@@ -64,7 +71,7 @@ pub(super) fn add(view: &View, desired: &Desired, unavailable: &HashSet<&ObjectK
         }
     }
 
-    for (key, text) in unserved(view, desired) {
+    for (key, text) in unserved(view, desired, objects) {
         all.routes.push(problem(ObjectRefused, KIND, key, &text));
     }
 }
@@ -205,7 +212,11 @@ fn ineffective_settings(view: &View, desired: &Desired, key: &ObjectKey, ingress
 
 /// Ingresses without a class, and backends that do not exist. A lack of endpoints is part of every start, and
 /// is only reported once requests fail.
-fn unserved<'a>(view: &'a View, desired: &'a Desired) -> BTreeSet<(&'a ObjectKey, String)> {
+fn unserved<'a>(
+    view: &'a View,
+    desired: &'a Desired,
+    objects: &'a Selection,
+) -> BTreeSet<(&'a ObjectKey, String)> {
     // Some controllers serve the Ingresses without a class.
     let has_other_controller = view
         .classes
@@ -213,7 +224,7 @@ fn unserved<'a>(view: &'a View, desired: &'a Desired) -> BTreeSet<(&'a ObjectKey
         .any(|(_, class)| !CONTROLLERS.contains(&class.controller.as_str()));
 
     let mut found = BTreeSet::new();
-    for (key, ingress) in view.ingresses.iter() {
+    for (key, ingress) in objects.ingresses_in(view) {
         if ingress.addresses.is_empty()
             && !desired.problems.contains_key(key)
             && (ingress.class != ClassName::Default || !has_other_controller)
@@ -225,8 +236,14 @@ fn unserved<'a>(view: &'a View, desired: &'a Desired) -> BTreeSet<(&'a ObjectKey
         }
     }
 
+    let hosts: BTreeSet<&String> = objects
+        .ingresses_in(view)
+        .flat_map(|(_, ingress)| &ingress.rules)
+        .map(|rule| &rule.host)
+        .collect();
     for table in desired.tables() {
-        let routes = table.names.iter().flat_map(|(_, name)| match name {
+        let names = hosts.iter().filter_map(|host| table.names.get(host));
+        let routes = names.flat_map(|name| match name {
             Name::Serves(host) => &host.routes[..],
             Name::AliasOf(_) | Name::RedirectsTo(_) => &[],
         });
@@ -242,6 +259,7 @@ fn unserved<'a>(view: &'a View, desired: &'a Desired) -> BTreeSet<(&'a ObjectKey
             for (key, backend) in canaries.chain([(&route.ingress, &route.backend)]) {
                 if let Err(why) = &backend.endpoints
                     && *why != Unavailable::NoEndpoint
+                    && objects.ingresses.contains(key)
                     && needs_backend(view, route)
                 {
                     found.insert((key, format!("backend {backend}: {why}")));

@@ -5,18 +5,19 @@ mod ingresses;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 
 use svcnet_model::types::ObjectKey;
 use svcnet_runtime::feature::{Problem, ProblemId};
 
 use crate::desired::Desired;
-use crate::gateway;
+use crate::gateway::refusals::{self, Refusal};
 use crate::routing::table::Route;
 use crate::routing::template::Template;
 use crate::view::backends::service_of;
-use crate::view::{PortRef, View};
+use crate::view::selection::Selection;
+use crate::view::{Ingress, PortRef, View};
 
 /// The component with the problems that only the ingress knows.
 pub const SETTINGS: &str = "ingress-settings";
@@ -28,33 +29,92 @@ pub const ROUTES: &str = "ingress-routes";
 pub const REQUESTS: &str = "ingress-requests";
 
 /// The problems by component.
-#[derive(Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(crate) struct Problems {
     pub(crate) settings: Vec<Problem>,
     pub(crate) routes: Vec<Problem>,
 }
 
+/// The problems of each Ingress and route that has any, by kind and name.
+#[derive(Default)]
+pub(crate) struct ProblemCache {
+    by_object: BTreeMap<(String, String), Problems>,
+    /// The Ingresses that are checked each time, because they have a problem or not depending on Services
+    /// that are not their backends.
+    untracked: BTreeSet<ObjectKey>,
+}
+
 /// The problems of all objects in the view.
 pub fn all(view: &View, desired: &Desired) -> Vec<Problem> {
-    let Problems { mut settings, routes } = Problems::of(view, desired, &HashSet::new());
+    let Problems { mut settings, routes } =
+        ProblemCache::default().update(view, desired, Selection::all(view), &HashSet::new());
     settings.extend(routes);
     settings
 }
 
 impl Problems {
-    /// `unavailable` are the Secrets that may exist, although the view lacks them.
-    pub(crate) fn of(view: &View, desired: &Desired, unavailable: &HashSet<&ObjectKey>) -> Self {
-        let mut problems = Self::default();
-        controller::add(view, unavailable, &mut problems.settings);
-        ingresses::add(view, desired, unavailable, &mut problems);
-
-        for refusal in gateway::refusals::all(view, &desired.order, unavailable) {
+    fn add_refusals(&mut self, refusals: Vec<Refusal<'_>>) {
+        for refusal in refusals {
             let list = if refusal.has_finding {
-                &mut problems.routes
+                &mut self.routes
             } else {
-                &mut problems.settings
+                &mut self.settings
             };
             list.push(problem(refusal.id, refusal.kind, refusal.key, &refusal.text));
+        }
+    }
+}
+
+impl ProblemCache {
+    fn entry(&mut self, problem: &Problem) -> &mut Problems {
+        self.by_object
+            .entry((problem.kind.clone(), problem.name.clone()))
+            .or_default()
+    }
+
+    /// Checks the selected Ingresses and routes and all objects of other kinds, and returns all problems.
+    /// `unavailable` are the Secrets that may exist, although the view lacks them.
+    pub(crate) fn update(
+        &mut self,
+        view: &View,
+        desired: &Desired,
+        mut objects: Selection,
+        unavailable: &HashSet<&ObjectKey>,
+    ) -> Problems {
+        objects.ingresses.append(&mut self.untracked);
+        let objects = &objects;
+        let untracked = objects
+            .ingresses_in(view)
+            .filter(|(_, ingress)| has_untracked_services(view, ingress));
+        self.untracked = untracked.map(|(key, _)| key.clone()).collect();
+
+        let ingresses = objects.ingresses.iter().map(|key| (ingresses::KIND, key));
+        let routes = objects.routes.iter().map(|(kind, key)| (kind.name(), key));
+        for (kind, key) in ingresses.chain(routes) {
+            self.by_object.remove(&(kind.to_string(), key.to_string()));
+        }
+
+        let mut found = Problems::default();
+        ingresses::add(view, desired, objects, unavailable, &mut found);
+        found.add_refusals(refusals::of_routes(view, objects));
+        for problem in found.settings {
+            self.entry(&problem).settings.push(problem);
+        }
+        for problem in found.routes {
+            self.entry(&problem).routes.push(problem);
+        }
+
+        let mut problems = Problems::default();
+        controller::add(view, unavailable, &mut problems.settings);
+        problems.add_refusals(refusals::of_other_kinds(
+            view,
+            &desired.routes,
+            &desired.order,
+            unavailable,
+        ));
+        for cached in self.by_object.values() {
+            problems.settings.extend_from_slice(&cached.settings);
+            problems.routes.extend_from_slice(&cached.routes);
         }
 
         // The number of published problems is limited, so errors come first.
@@ -66,6 +126,17 @@ impl Problems {
         problems.settings.extend(warnings);
         problems
     }
+}
+
+/// Whether the checks of an Ingress may look up a Service that the table has not resolved for it.
+fn has_untracked_services(view: &View, ingress: &Ingress) -> bool {
+    let settings = &ingress.annotations.settings;
+    let mut urls = settings.external_auth.url.iter().chain(&settings.mirror.target);
+    if settings.canary.enabled {
+        return urls.next().is_some() || settings.default_backend.is_some();
+    }
+
+    urls.any(|url| service_of(url.prefix(), &view.domain).is_none())
 }
 
 /// Whether requests reach the route's backend. An Ingress must have a backend even if it only redirects, so

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
+use svcnet_runtime::ops::shrink::Shrink as _;
 
 use super::Name;
 
@@ -45,6 +46,7 @@ impl HostNames {
             shard.insert(name, Arc::new(entry));
         } else {
             shard.remove(&name);
+            shard.shrink_if_sparse();
         }
     }
 }

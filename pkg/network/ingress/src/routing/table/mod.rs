@@ -3,6 +3,7 @@
 
 pub mod gateway_port;
 mod host_names;
+pub(crate) mod host_routes;
 pub mod passthrough;
 pub mod routes;
 
@@ -207,6 +208,10 @@ impl Table {
             Name::AliasOf(other) => self.names.get(other),
             entry => Some(entry),
         }
+    }
+
+    pub(crate) fn port_mut(&mut self, number: u16) -> &mut gateway_port::GatewayPort {
+        Arc::make_mut(&mut self.ports).entry(number).or_default()
     }
 
     /// Finds the entry for a host, together with its key in the table.

@@ -1,8 +1,10 @@
 //! TLS connections that are passed through to a backend: those of `ssl-passthrough` and of TLSRoutes.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use rpds::HashTrieMapSync;
+
+use super::host_routes::HostRoutes;
 use super::routes::{Weighted, hostnames, pick};
 use super::{Backend, Table};
 use crate::routing::certificate::wildcard;
@@ -13,11 +15,11 @@ use crate::routing::request::Scheme;
 /// keeps it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Passthrough {
-    by_name: HashMap<String, Entry>,
+    by_name: HashTrieMapSync<String, Entry>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Entry {
+pub(crate) enum Entry {
     /// An Ingress, whose wildcard (`*.test`) matches one label.
     Ingress(Arc<Backend>),
     TlsRoute(Arc<[Weighted]>),
@@ -46,29 +48,12 @@ impl Passthrough {
         }
     }
 
-    pub(crate) fn add_ingress(&mut self, host: &str, backend: Arc<Backend>) {
-        self.by_name
-            .entry(host.to_string())
-            .or_insert(Entry::Ingress(backend));
-    }
-
-    /// Removes the entry of an Ingress in another namespace, and returns whether there was one.
-    pub(crate) fn remove_ingress_outside(&mut self, host: &str, namespace: &str) -> bool {
-        let is_foreign = match self.by_name.get(host) {
-            Some(Entry::Ingress(backend)) => backend.service.namespace != namespace,
-            Some(Entry::TlsRoute(_)) | None => false,
-        };
-        if is_foreign {
-            self.by_name.remove(host);
+    /// `None` removes the name.
+    pub(crate) fn set(&mut self, name: &str, entry: Option<Entry>) {
+        match entry {
+            Some(entry) => self.by_name.insert_mut(name.to_string(), entry),
+            None => _ = self.by_name.remove_mut(name),
         }
-
-        is_foreign
-    }
-
-    pub(crate) fn add_route(&mut self, hostname: &str, backends: &Arc<[Weighted]>) {
-        self.by_name
-            .entry(hostname.to_string())
-            .or_insert_with(|| Entry::TlsRoute(backends.clone()));
     }
 }
 
@@ -103,7 +88,7 @@ impl Table {
     /// Whether a route outside the namespace has exactly this host at a listener that terminates TLS.
     fn terminates_for_route(&self, host: &str, namespace: &str) -> bool {
         let routes = self.gateway.by_hostname.get(host);
-        let has_https_route = routes.into_iter().flatten().any(|route| {
+        let has_https_route = routes.into_iter().flat_map(HostRoutes::iter).any(|route| {
             let is_https = route
                 .gateway
                 .as_ref()

@@ -1,10 +1,12 @@
 //! The table's entries for the Gateway API, and their lookup.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
+use rpds::HashTrieMapSync;
 use svcnet_model::types::ObjectKey;
 
+use super::host_routes::{HostRoutes, RankedRoute};
 use super::{Backend, Mirror, Route};
 use crate::routing::backend_tls::BackendTls;
 use crate::routing::gateway::backend_ref::HeaderChanges;
@@ -21,9 +23,16 @@ use crate::routing::settings::Settings;
 /// serves a request.
 #[derive(Debug, Clone, Default)]
 pub struct Routes {
-    pub(crate) by_hostname: HashMap<String, Vec<Route>>,
-    /// The hostnames that have a rule with an ExternalAuth filter.
-    pub(crate) authorized: HashSet<String>,
+    pub(crate) by_hostname: HashTrieMapSync<String, HostRoutes, RandomState>,
+    /// The hostnames that have a rule with an ExternalAuth filter, with the number of such attachments.
+    pub(crate) authorized: HashTrieMapSync<String, usize, RandomState>,
+}
+
+/// The rules of one route for one hostname of one listener.
+#[derive(Debug)]
+pub(crate) struct Attachment {
+    pub(crate) requires_auth: bool,
+    pub(crate) matches: Vec<Arc<RankedRoute>>,
 }
 
 /// The properties of a route of the Gateway API that an Ingress does not have.
@@ -74,13 +83,51 @@ impl Routes {
         self.by_hostname.keys()
     }
 
+    pub(crate) fn attach(&mut self, hostname: &str, attachment: &Attachment) {
+        let mut routes = self
+            .by_hostname
+            .get_mut(hostname)
+            .map(std::mem::take)
+            .unwrap_or_default();
+        routes.attachments += 1;
+        for ranked in &attachment.matches {
+            routes.insert(ranked);
+        }
+        self.by_hostname.insert_mut(hostname.to_string(), routes);
+
+        if attachment.requires_auth {
+            let count = self.authorized.get(hostname).copied().unwrap_or_default();
+            self.authorized.insert_mut(hostname.to_string(), count + 1);
+        }
+    }
+
+    /// Undoes [`Self::attach`].
+    pub(crate) fn detach(&mut self, hostname: &str, attachment: &Attachment) {
+        match self.by_hostname.get_mut(hostname) {
+            Some(routes) if routes.attachments > 1 => {
+                routes.attachments -= 1;
+                for ranked in &attachment.matches {
+                    routes.remove(ranked);
+                }
+            }
+            _ => _ = self.by_hostname.remove_mut(hostname),
+        }
+
+        if attachment.requires_auth {
+            match self.authorized.get_mut(hostname) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.authorized.remove_mut(hostname),
+            }
+        }
+    }
+
     /// The most specific hostname with an ExternalAuth filter that a request could evade. With dot segments,
     /// a path can match one rule here, and mean another path to the backend or to the authorization service.
     pub(crate) fn evaded_hostname(&self, request: &Request<'_>, host: &str) -> Option<String> {
         if self.authorized.is_empty() || !has_dot_segment(request.path()) {
             return None;
         }
-        hostnames(host).find(|name| self.authorized.contains(name))
+        hostnames(host).find(|name| self.authorized.contains_key(name))
     }
 
     /// The route for a request to a host, with the hostname under which it is listed. `path` is the
@@ -109,22 +156,18 @@ impl Routes {
 
 /// The first route that matches the request, among those at a listener with this scheme.
 fn first_match<'r>(
-    routes: &'r [Route],
+    routes: &'r HostRoutes,
     scheme: Scheme,
     request: &Request<'_>,
     host: &str,
     path: &str,
 ) -> Option<(&'r Route, Captures)> {
-    for route in routes {
-        if let Some(entry) = &route.gateway
-            && entry.scheme == scheme
-            && let Some(captures) = route.matcher.matches(path)
-            && entry.accepts(request, host)
-        {
-            return Some((route, captures));
-        }
-    }
-    None
+    routes.find(path, |route| {
+        route
+            .gateway
+            .as_ref()
+            .is_some_and(|entry| entry.scheme == scheme && entry.accepts(request, host))
+    })
 }
 
 /// The hostnames that match a host, most specific first.

@@ -136,7 +136,9 @@ impl Cluster {
         let ingress = Ingress::of(&serde_json::from_value(ingress).unwrap());
         self.view.ingresses.set(ObjectKey::new("d", "w"), Some(ingress));
 
-        let operations = self.published.plan(&self.view, &self.entrances);
+        let operations = self
+            .published
+            .plan(&self.view, &self.entrances, &Selection::all(&self.view));
         operations.iter().map(ToString::to_string).collect()
     }
 }
@@ -200,8 +202,8 @@ fn an_invalid_entrance_keeps_its_service_without_endpoints() {
 
     let events = plan_events(
         &cluster.view,
-        &cluster.entrances,
-        &Rejections::new(),
+        &Selection::all(&cluster.view),
+        &obstacles(&cluster.view, &cluster.entrances, &Rejections::new()),
         &BTreeSet::new(),
     );
     assert_eq!(events.len(), 1);

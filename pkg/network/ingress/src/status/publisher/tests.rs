@@ -30,6 +30,9 @@ fn items(plural: &str) -> Value {
                 "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
             },
         }]),
+        "httproutes" => Value::from_iter(["failing", "working"].map(
+            |name| json!({"metadata": metadata(name, Some("d")), "spec": {"parentRefs": [{"name": "g"}]}}),
+        )),
         _ => json!([]),
     }
 }
@@ -52,8 +55,9 @@ fn conflict() -> Value {
     })
 }
 
-/// An API server with one Gateway, which reports the paths of patches and never responds to them.
-fn hanging_server(patches: UnboundedSender<String>) -> kube::Client {
+/// An API server with one Gateway, which reports the paths of patches. `respond` returns the status code for
+/// a patch, or `None` to hang.
+fn server(patches: UnboundedSender<String>, respond: fn(&str) -> Option<u16>) -> kube::Client {
     let server = tower::service_fn(move |request: http::Request<Body>| {
         let method = request.method().clone();
         let uri = request.uri().clone();
@@ -62,12 +66,17 @@ fn hanging_server(patches: UnboundedSender<String>) -> kube::Client {
         }
 
         async move {
-            if method == Method::PATCH || uri.to_string().contains("watch=true") {
+            let patch_code = respond(uri.path());
+            if (method == Method::PATCH && patch_code.is_none()) || uri.to_string().contains("watch=true") {
                 std::future::pending::<()>().await;
             }
 
             let (code, body) = if method == Method::GET {
                 (200, list(uri.path().rsplit('/').next().unwrap()))
+            } else if method == Method::PATCH
+                && let Some(code) = patch_code
+            {
+                (code, json!({"metadata": {}, "status": "Failure", "code": code}))
             } else {
                 (409, conflict())
             };
@@ -78,13 +87,10 @@ fn hanging_server(patches: UnboundedSender<String>) -> kube::Client {
     kube::Client::new(server, "d")
 }
 
-#[tokio::test]
-async fn hanging_writes_of_statuses_and_of_services_do_not_wait_for_each_other() {
-    let (sender, mut patches) = unbounded_channel();
-    let client = hanging_server(sender);
+fn context(client: kube::Client, dir: &tempfile::TempDir) -> Context {
     let shutdown = CancellationToken::new();
-    let dir = tempfile::tempdir().unwrap();
-    let context = Context {
+
+    Context {
         node_name: "n1".to_string(),
         informers: Informers::new(client.clone(), None, shutdown.clone()),
         client,
@@ -92,8 +98,15 @@ async fn hanging_writes_of_statuses_and_of_services_do_not_wait_for_each_other()
         shutdown,
         data_dir: dir.path().into(),
         run_dir: dir.path().into(),
-    };
+    }
+}
 
+#[tokio::test]
+async fn hanging_writes_of_statuses_and_of_services_do_not_wait_for_each_other() {
+    let (sender, mut patches) = unbounded_channel();
+    let client = server(sender, |_| None);
+    let dir = tempfile::tempdir().unwrap();
+    let context = context(client, &dir);
     let publisher = Publisher::new(&context, true, None);
     context.informers.start();
 
@@ -118,6 +131,35 @@ async fn hanging_writes_of_statuses_and_of_services_do_not_wait_for_each_other()
         None,
         "readiness waits for no write"
     );
+}
+
+#[tokio::test]
+async fn a_failed_status_is_written_again_and_a_written_one_waits_for_its_echo() {
+    let (sender, mut patches) = unbounded_channel();
+    let client = server(sender, |path| {
+        Some(if path.contains("failing") { 500 } else { 200 })
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let context = context(client, &dir);
+    let mut publisher = Publisher::new(&context, true, None);
+    context.informers.start();
+    while !publisher.is_listed() {
+        publisher.next().await;
+    }
+
+    let mut written_routes = || -> Vec<String> {
+        std::iter::from_fn(|| patches.try_recv().ok())
+            .filter_map(|path| Some(path.split_once("/httproutes/")?.1.to_string()))
+            .collect()
+    };
+    assert!(publisher.sync().await.is_err());
+    assert_eq!(written_routes(), ["failing/status", "working/status"]);
+    assert!(publisher.sync().await.is_err());
+    assert_eq!(written_routes(), ["failing/status"]);
+
+    assert_eq!(publisher.check(), Trigger::Sync);
+    assert!(publisher.sync().await.is_err());
+    assert_eq!(written_routes(), ["failing/status", "working/status"]);
 }
 
 #[test]

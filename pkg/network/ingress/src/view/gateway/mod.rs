@@ -207,6 +207,10 @@ impl View {
             .flat_map(|(kind, index)| index.iter().map(move |(key, route)| (kind, key, route)))
     }
 
+    pub(crate) fn routes_of(&self, kind: RouteKind) -> &Index<Object<Route>> {
+        &self.routes[kind as usize]
+    }
+
     pub fn routes_mut(&mut self, kind: RouteKind) -> &mut Index<Object<Route>> {
         let [http, grpc, tls, tcp, udp] = &mut self.routes;
         match kind {

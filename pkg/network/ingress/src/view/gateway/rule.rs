@@ -93,6 +93,19 @@ impl Rule {
         Some(&self.auth_filter()?.backend)
     }
 
+    /// The service of the ExternalAuth filter, and the backends.
+    pub(crate) fn required_backends(&self) -> impl Iterator<Item = &BackendRef> {
+        self.auth_service().into_iter().chain(&self.backends)
+    }
+
+    /// The backends of the mirrors of the rule and of its backends.
+    pub(crate) fn mirror_backends(&self) -> impl Iterator<Item = &BackendRef> {
+        self.mirrors
+            .iter()
+            .chain(self.backends.iter().flat_map(BackendRef::mirrors))
+            .map(|mirror| &mirror.backend)
+    }
+
     /// Whether the rule has an ExternalAuth filter, even if the filter or the rule is invalid. A rule with
     /// an invalid match and another filter that may protect its backend counts too.
     pub(crate) fn requires_auth(&self) -> bool {

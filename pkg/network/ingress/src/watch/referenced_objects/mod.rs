@@ -6,7 +6,7 @@
 //! *unknown* until the server has responded. The view lacks all three, but only a missing object is missing
 //! on the other nodes too.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 
 use futures::StreamExt as _;
@@ -22,6 +22,7 @@ use svcnet_runtime::ops::shrink::Shrink as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::relation::Edit;
 use crate::routing::finding::{Effect, Finding};
 use crate::view::{self, View};
 
@@ -61,6 +62,9 @@ pub(crate) struct ReferencedObjects {
     cache: Option<Cache>,
     sender: mpsc::Sender<ObjectState>,
     receiver: mpsc::Receiver<ObjectState>,
+    /// The objects that each Ingress needs. Those of Gateways and of the controller have the key `None`.
+    references: BTreeMap<Option<ObjectKey>, Vec<ObjectName>>,
+    reference_counts: BTreeMap<ObjectName, usize>,
     watches: HashMap<ObjectName, AbortOnDropHandle<()>>,
     unavailable: HashMap<ObjectName, Unavailable>,
     /// The objects that were needed at startup and have been unknown since. `None` before the first
@@ -82,6 +86,8 @@ impl ReferencedObjects {
             cache,
             sender,
             receiver,
+            references: BTreeMap::new(),
+            reference_counts: BTreeMap::new(),
             watches: HashMap::new(),
             unavailable: HashMap::new(),
             unknown_since_start: None,
@@ -90,10 +96,18 @@ impl ReferencedObjects {
 
     /// Watches exactly the objects that a view needs, and removes all others from the view.
     pub(crate) fn watch(&mut self, view: &mut View) {
-        let secrets = view.secrets_needed().map(ObjectName::Secret);
-        let needed: HashSet<ObjectName> = secrets
-            .chain(view.config_maps_needed().map(ObjectName::ConfigMap))
-            .collect();
+        let current = view.ingresses.iter().map(|(key, _)| key);
+        let ingresses = current.chain(self.references.keys().flatten()).cloned().collect();
+        self.update(view, &ingresses);
+    }
+
+    /// Like [`Self::watch`], if no other Ingresses than these have changed.
+    pub(crate) fn update(&mut self, view: &mut View, ingresses: &BTreeSet<ObjectKey>) {
+        let (needed, unneeded): (HashSet<_>, HashSet<_>) = self
+            .count_references(view, ingresses)
+            .into_iter()
+            .partition(|name| self.reference_counts.contains_key(name));
+
         for name in &needed {
             if !self.watches.contains_key(name) {
                 let file = self.cache.as_ref().map(|cache| name.file(cache));
@@ -112,10 +126,11 @@ impl ReferencedObjects {
             }
         }
 
-        self.unavailable.retain(|name, _| needed.contains(name));
-        let unknown = self.unknown_since_start.get_or_insert_with(|| needed.clone());
-        unknown.retain(|name| needed.contains(name));
-        for (name, _) in self.watches.extract_if(|name, _| !needed.contains(name)) {
+        let unknown = self.unknown_since_start.get_or_insert(needed);
+        for name in unneeded {
+            self.watches.remove(&name);
+            self.unavailable.remove(&name);
+            unknown.remove(&name);
             if let Some(cache) = &self.cache
                 && name.is_valid()
             {
@@ -135,6 +150,27 @@ impl ReferencedObjects {
         unknown.shrink_if_sparse();
         self.watches.shrink_if_sparse();
         self.unavailable.shrink_if_sparse();
+    }
+
+    /// Returns the objects that got their first reference, or lost their last one.
+    fn count_references(&mut self, view: &View, ingresses: &BTreeSet<ObjectKey>) -> Vec<ObjectName> {
+        let mut changed = Vec::new();
+        for owner in ingresses.iter().cloned().map(Some).chain([None]) {
+            let new = references(view, owner.as_ref());
+            let old = self.references.remove(&owner).unwrap_or_default();
+            for (edit, names) in [(Edit::Add, &new), (Edit::Remove, &old)] {
+                for name in names {
+                    if edit.count(&mut self.reference_counts, name.clone()) {
+                        changed.push(name.clone());
+                    }
+                }
+            }
+
+            if !new.is_empty() {
+                self.references.insert(owner, new);
+            }
+        }
+        changed
     }
 
     /// An object whose first request has not completed yet.
@@ -303,6 +339,25 @@ impl ObjectName {
                 view.config_maps.set(key, Some(data));
             }
         }
+    }
+}
+
+/// The objects that an Ingress needs, or with `None` those that are needed whatever the Ingresses are.
+fn references(view: &View, ingress: Option<&ObjectKey>) -> Vec<ObjectName> {
+    let Some(key) = ingress else {
+        let secrets = view.shared_secrets().map(ObjectName::Secret);
+        return secrets
+            .chain(view.shared_config_maps().map(ObjectName::ConfigMap))
+            .collect();
+    };
+
+    match view.ingresses.get(key) {
+        Some(ingress) if view.serves_anywhere(&ingress.class) => ingress
+            .secrets()
+            .map(|name| ObjectName::Secret(ObjectKey::new(&key.namespace, name)))
+            .chain(ingress.config_maps().cloned().map(ObjectName::ConfigMap))
+            .collect(),
+        _ => Vec::new(),
     }
 }
 

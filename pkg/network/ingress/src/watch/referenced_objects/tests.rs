@@ -213,3 +213,25 @@ async fn unreadable_request_headers_close_the_paths_unlike_missing_ones() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_shared_secret_is_watched_until_its_last_ingress_is_deleted() {
+    let [first, second] = ["a", "b"].map(|name| ObjectKey::new("d", name));
+    let secret = ObjectName::Secret(first.clone());
+    let mut view = view_with(&["a"]);
+    let ingress = view.ingresses.get(&first).cloned();
+    let mut referenced = ReferencedObjects::new(server(200, ""), None);
+    referenced.watch(&mut view);
+
+    for (key, state, is_watched) in [
+        (&second, ingress, true),
+        (&first, None, true),
+        (&second, None, false),
+    ] {
+        view.ingresses.set(key.clone(), state);
+        referenced.update(&mut view, &[key.clone()].into());
+        assert_eq!(referenced.is_watched(&secret), is_watched);
+    }
+    assert_eq!(referenced.unknown().count(), 0);
+    assert_eq!(referenced.unknown_since_start(), None);
+}
