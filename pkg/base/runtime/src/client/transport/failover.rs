@@ -7,8 +7,9 @@
 //! A node's Lease lasts 6 s and is renewed every 2 s. If the server hangs right after a renewal, the next one
 //! is reported as slow at 2.5 s, the client switches at about 3.5 s, and the renewal at 4 s succeeds.
 //!
-//! A switch aborts all requests, and does not help if the servers share a slow datastore. So a hold-down
-//! period follows it, in which the client leaves a server that hangs or fails, but not one that is only slow.
+//! A switch aborts all requests, and does not help if the servers share a slow datastore. So the client
+//! does not leave a server that still makes progress for one that is slow too. As a check can be fast by
+//! chance, a hold-down period also follows each switch, in which only a server that hangs or fails is left.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -44,6 +45,10 @@ const QUARANTINE: Duration = Duration::from_secs(60);
 const QUARANTINE_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// The hold-down period. It starts again whenever the server is slow.
 const HOLD_DOWN: Duration = Duration::from_secs(60);
+/// A check on an open connection that takes longer indicates a slow datastore.
+const SLOW_CHECK_THRESHOLD: Duration = Duration::from_millis(400);
+/// How long the current server may make no progress before a slow one replaces it: the duration of a Lease.
+const DEFERRAL_MAX: Duration = Duration::from_secs(6);
 /// Interval of checks without heartbeats. A server without its datastore keeps watches open, but sends no
 /// changes.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -70,6 +75,20 @@ enum Readiness {
     Ready,
 }
 
+/// A server that could replace the current one.
+struct Candidate {
+    session: Session,
+    /// Its datastore is slow, and the process of the current server responds.
+    may_share_fault: bool,
+}
+
+/// A switch that has been put off, because the other servers are slow too.
+#[derive(Clone, Copy)]
+struct Deferral {
+    since: Instant,
+    check_reason: CheckReason,
+}
+
 pub(super) struct Failover {
     configured: Vec<Target>,
     /// The file with discovered servers.
@@ -88,6 +107,31 @@ struct State {
     verified_at: Instant,
     abandoned_at: HashMap<Uri, Instant>,
     hold_down_until: Instant,
+    deferral: Option<Deferral>,
+}
+
+impl State {
+    /// Records the result of a round of checks, and returns the server to switch to.
+    fn choose(&mut self, candidate: Option<Candidate>, check_reason: CheckReason) -> Option<Session> {
+        let now = Instant::now();
+        self.verified_at = now;
+
+        let Some(candidate) = candidate else {
+            // A passed `/readyz` does not make up for failing heartbeats.
+            self.deferral
+                .take_if(|deferral| deferral.check_reason <= check_reason);
+            return None;
+        };
+        if !candidate.may_share_fault {
+            return Some(candidate.session);
+        }
+
+        let deferral = self.deferral.get_or_insert(Deferral {
+            since: now,
+            check_reason,
+        });
+        (now - deferral.since > DEFERRAL_MAX).then_some(candidate.session)
+    }
 }
 
 impl Failover {
@@ -105,6 +149,7 @@ impl Failover {
                 verified_at: Instant::now(),
                 abandoned_at: HashMap::new(),
                 hold_down_until: Instant::now(),
+                deferral: None,
             }),
             configured,
             discovered,
@@ -121,7 +166,9 @@ impl Failover {
     }
 
     pub(super) fn heartbeat_succeeded(&self) {
-        self.state.lock().verified_at = Instant::now();
+        let mut state = self.state.lock();
+        state.verified_at = Instant::now();
+        state.deferral = None;
     }
 
     pub(super) fn request_check(&self, session: &Session, check_reason: CheckReason) {
@@ -172,11 +219,12 @@ impl Failover {
             }
 
             let check_reason = check_reason.unwrap_or(CheckReason::Request);
-            if let Some(healthier) = self.find_healthier(check_reason).await {
-                self.switch_to(healthier);
+            let candidate = self.find_healthier(check_reason).await;
+            let chosen = self.state.lock().choose(candidate, check_reason);
+            if let Some(session) = chosen {
+                self.switch_to(session);
             }
 
-            self.state.lock().verified_at = Instant::now();
             self.round_finished.notify_waiters();
             sleep(ROUND_INTERVAL_MIN).await;
         }
@@ -209,7 +257,7 @@ impl Failover {
         targets
     }
 
-    async fn find_healthier(&self, check_reason: CheckReason) -> Option<Session> {
+    async fn find_healthier(&self, check_reason: CheckReason) -> Option<Candidate> {
         let current = self.current();
         let alternatives = self.load_alternatives(&current.url);
         if alternatives.is_empty() {
@@ -236,7 +284,7 @@ impl Failover {
         // The current server can still win: on a slow link, its check takes long too.
         let mut checks: FuturesUnordered<_> = alternatives
             .iter()
-            .map(|target| self.check_alternative(target))
+            .map(|target| self.check_alternative(target, &current))
             .collect();
 
         let mut not_ready = None;
@@ -246,12 +294,12 @@ impl Failover {
                 readiness = &mut current_check, if current_readiness.is_none() => {
                     current_readiness = Some(readiness);
                 }
-                Some((readiness, session)) = checks.next() => match readiness {
+                Some((readiness, candidate)) = checks.next() => match readiness {
                     Readiness::Ready
                         if current_readiness == Some(Readiness::Ready)
-                            && self.is_quarantined(&session.url) => {}
-                    Readiness::Ready => return Some(session),
-                    Readiness::NotReady => not_ready = Some(session),
+                            && self.is_quarantined(&candidate.session.url) => {}
+                    Readiness::Ready => return Some(candidate),
+                    Readiness::NotReady => not_ready = Some(candidate),
                     Readiness::Unreachable => {}
                 },
                 else => break,
@@ -268,8 +316,7 @@ impl Failover {
     /// Whether the current server works, even if slowly. A slow one extends the hold-down period.
     async fn is_working(&self, current: &Session, check_reason: CheckReason) -> bool {
         let started_at = Instant::now();
-        // `/livez` does not wait for the datastore, so it tells a hung server from a slow one.
-        if timeout(HEDGE_DELAY, get_status(current, "/livez")).await.is_err() {
+        if !is_alive(current, HEDGE_DELAY).await {
             return false;
         }
         let is_ready = check(current).await == Readiness::Ready;
@@ -290,13 +337,29 @@ impl Failover {
         is_ready && check_reason != CheckReason::Heartbeat
     }
 
-    async fn check_alternative(&self, target: &Target) -> (Readiness, Session) {
+    async fn check_alternative(&self, target: &Target, current: &Session) -> (Readiness, Candidate) {
         if self.is_quarantined(&target.url) {
             sleep(QUARANTINE_CHECK_DELAY).await;
         }
 
         let session = Session::new(target, &self.tls);
-        (check(&session).await, session)
+        // Connecting first keeps the handshakes out of the time of the check.
+        let (readiness, may_share_fault) = if is_alive(&session, CHECK_TIMEOUT).await {
+            let mut readiness = pin!(check(&session));
+            match timeout(SLOW_CHECK_THRESHOLD, &mut readiness).await {
+                Ok(readiness) => (readiness, false),
+                Err(_) => tokio::join!(readiness, is_alive(current, HEDGE_DELAY)),
+            }
+        } else {
+            (Readiness::Unreachable, false)
+        };
+        (
+            readiness,
+            Candidate {
+                session,
+                may_share_fault,
+            },
+        )
     }
 
     fn is_quarantined(&self, url: &Uri) -> bool {
@@ -315,11 +378,17 @@ impl Failover {
         metrics::counter!("svcnet_api_server_switches_total").increment(1);
 
         state.check_reason = None;
+        state.deferral = None;
         state.hold_down_until = Instant::now() + HOLD_DOWN;
         state.abandoned_at.retain(|_, at| at.elapsed() < QUARANTINE);
         state.abandoned_at.insert(previous.url.clone(), Instant::now());
         previous.abandoned.cancel();
     }
+}
+
+/// Requests `/livez`, which does not wait for the datastore, and so tells a hung server from a slow one.
+async fn is_alive(session: &Session, limit: Duration) -> bool {
+    matches!(timeout(limit, get_status(session, "/livez")).await, Ok(Some(_)))
 }
 
 /// Requests `/readyz`. A refusal such as 401 counts as ready: all servers would refuse alike.

@@ -36,6 +36,8 @@ enum Fault {
     Slow,
     /// Everything succeeds, but only `/livez` does so at once.
     SlowDatastore,
+    /// As `SlowDatastore`, but `/readyz` fails.
+    SlowAndNotReady,
 }
 
 #[derive(Default)]
@@ -117,7 +119,8 @@ async fn respond(
             return Ok(Response::new(axum::body::Body::from_stream(idle_body)));
         }
         (Fault::None, _) | (Fault::Status(_) | Fault::Slow, "/readyz" | "/livez") => 200,
-        (Fault::SlowDatastore, path) => {
+        (Fault::SlowAndNotReady, "/readyz") => 500,
+        (Fault::SlowDatastore | Fault::SlowAndNotReady, path) => {
             if path != "/livez" {
                 sleep(Duration::from_millis(1600)).await;
             }
@@ -233,6 +236,45 @@ async fn a_fault_of_all_servers_causes_no_flapping() {
     // The abandoned server is still better than one that is not ready.
     two.inject(Fault::NoDatastore);
     assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "one");
+}
+
+#[tokio::test]
+async fn a_server_that_renews_the_lease_is_not_left_for_a_slow_one() {
+    let cases = [Fault::SlowDatastore, Fault::SlowAndNotReady].map(async |fault| {
+        let (one, two, client) = cluster().await;
+        one.inject(fault);
+        two.inject(Fault::SlowDatastore);
+        for _ in 0..7 {
+            assert_eq!(
+                client.send(Method::PATCH, LEASE).await.as_deref(),
+                Some("one"),
+                "{fault:?}"
+            );
+        }
+    });
+    futures::future::join_all(cases).await;
+}
+
+#[tokio::test]
+async fn a_failed_server_is_left_for_a_slow_one() {
+    let faults = [Fault::Hung, Fault::NoDatastore, Fault::Status(500), Fault::Slow];
+    let cases = faults.map(async |fault| {
+        let (one, two, client) = cluster().await;
+        one.inject(fault);
+        two.inject(Fault::SlowDatastore);
+
+        let renewed = async {
+            loop {
+                // The timeout of a real heartbeat.
+                match timeout(Duration::from_secs(4), client.send(Method::PATCH, LEASE)).await {
+                    Ok(Some(server)) => break server,
+                    _ => sleep(Duration::from_millis(200)).await,
+                }
+            }
+        };
+        assert_eq!(timeout(TIMEOUT, renewed).await.as_deref(), Ok("two"), "{fault:?}");
+    });
+    futures::future::join_all(cases).await;
 }
 
 /// Returns the second of three servers, to which the client has just switched, and the healthy other two.
