@@ -9,7 +9,7 @@
 //!
 //! A switch aborts all requests, and does not help if the servers share a slow datastore. So the client
 //! does not leave a server that still makes progress for one that is slow too. As a check can be fast by
-//! chance, a hold-down period also follows each switch, in which only a server that hangs or fails is left.
+//! chance, a hold-down period follows either decision. In it, only a server that hangs or fails is left.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -62,6 +62,8 @@ pub(super) enum CheckReason {
     Request,
     /// The renewal of a node's Lease is slow. Counts as `Request` during a hold-down, else as `Heartbeat`.
     SlowHeartbeat,
+    /// The renewal is about to time out. Counts as `Heartbeat`, unless the other servers are slow too.
+    StalledHeartbeat,
     /// A node's Lease cannot be renewed in time. Any other ready server is better, even if this one reports
     /// ready.
     Heartbeat,
@@ -122,14 +124,16 @@ impl State {
                 .take_if(|deferral| deferral.check_reason <= check_reason);
             return None;
         };
-        if !candidate.may_share_fault {
+        if !candidate.may_share_fault || check_reason == CheckReason::Heartbeat {
             return Some(candidate.session);
         }
 
+        self.hold_down_until = now + HOLD_DOWN;
         let deferral = self.deferral.get_or_insert(Deferral {
             since: now,
             check_reason,
         });
+        deferral.check_reason = deferral.check_reason.max(check_reason);
         (now - deferral.since > DEFERRAL_MAX).then_some(candidate.session)
     }
 }
@@ -268,7 +272,7 @@ impl Failover {
         let leaves_ready_server = match check_reason {
             CheckReason::Request => false,
             CheckReason::SlowHeartbeat => !is_held_down,
-            CheckReason::Heartbeat => true,
+            CheckReason::StalledHeartbeat | CheckReason::Heartbeat => true,
         };
         if is_held_down && self.is_working(&current, check_reason).await {
             return None;
@@ -334,7 +338,7 @@ impl Failover {
             // A slow datastore occasionally exceeds the timeout of `/readyz`.
             return is_ready || is_slow;
         }
-        is_ready && check_reason != CheckReason::Heartbeat
+        is_ready && check_reason < CheckReason::StalledHeartbeat
     }
 
     async fn check_alternative(&self, target: &Target, current: &Session) -> (Readiness, Candidate) {
@@ -344,9 +348,12 @@ impl Failover {
 
         let session = Session::new(target, &self.tls);
         // Connecting first keeps the handshakes out of the time of the check.
+        let started_at = Instant::now();
         let (readiness, may_share_fault) = if is_alive(&session, CHECK_TIMEOUT).await {
+            // TCP, TLS and the request have taken one round trip each.
+            let round_trip = started_at.elapsed() / 3;
             let mut readiness = pin!(check(&session));
-            match timeout(SLOW_CHECK_THRESHOLD, &mut readiness).await {
+            match timeout(SLOW_CHECK_THRESHOLD + round_trip, &mut readiness).await {
                 Ok(readiness) => (readiness, false),
                 Err(_) => tokio::join!(readiness, is_alive(current, HEDGE_DELAY)),
             }

@@ -277,6 +277,14 @@ async fn a_failed_server_is_left_for_a_slow_one() {
     futures::future::join_all(cases).await;
 }
 
+#[tokio::test]
+async fn a_refused_heartbeat_goes_to_a_slow_server_at_once() {
+    let (one, two, client) = cluster().await;
+    one.inject(Fault::Status(500));
+    two.inject(Fault::SlowDatastore);
+    assert_eq!(client.send(Method::GET, LEASE).await.unwrap(), "two");
+}
+
 /// Returns the second of three servers, to which the client has just switched, and the healthy other two.
 async fn cluster_after_a_switch() -> (Server, [Server; 2], Client) {
     let one = Server::start("one").await;

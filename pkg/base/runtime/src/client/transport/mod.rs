@@ -158,7 +158,7 @@ impl Transport {
         for (threshold, reason_max) in [
             (SLOW_REQUEST_THRESHOLD, CheckReason::Request),
             (SLOW_HEARTBEAT_THRESHOLD, CheckReason::SlowHeartbeat),
-            (FAILED_HEARTBEAT_THRESHOLD, CheckReason::Heartbeat),
+            (FAILED_HEARTBEAT_THRESHOLD, CheckReason::StalledHeartbeat),
         ] {
             if let Ok(result) = timeout_at(sent_at + threshold, &mut response).await {
                 return result;
