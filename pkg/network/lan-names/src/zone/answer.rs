@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{NS, SOA};
-use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 
 use crate::records::{self, address_record};
 use crate::view::Names;
@@ -58,6 +59,35 @@ fn lookup<'a>(names: &'a BTreeMap<String, BTreeSet<IpAddr>>, name: &str) -> Opti
     names.get(&format!("*.{closest}"))
 }
 
+/// Decodes the questions and the OPT record. Other records are skipped: some are expensive to decode.
+fn parse_query(bytes: &[u8]) -> Option<Message> {
+    let mut decoder = BinDecoder::new(bytes);
+    let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
+    let mut query = Message::new(metadata.id, metadata.message_type, metadata.op_code);
+    query.metadata = metadata;
+    query.queries = Message::read_queries(&mut decoder, counts.queries.into()).ok()?;
+
+    for _ in (0..counts.answers)
+        .chain(0..counts.authorities)
+        .chain(0..counts.additionals)
+    {
+        let mut start = decoder.clone(decoder.index().try_into().ok()?);
+        Name::read(&mut decoder).ok()?;
+        if RecordType::read(&mut decoder).ok()? == RecordType::OPT {
+            let edns = Edns::from(&Record::read(&mut start).ok()?);
+            if query.edns.replace(edns).is_some() {
+                return None;
+            }
+        }
+
+        // The class and the TTL.
+        decoder.read_slice(6).ok()?;
+        let length = decoder.read_u16().ok()?.unverified();
+        decoder.read_slice(length.into()).ok()?;
+    }
+    Some(query)
+}
+
 impl Zone {
     pub(crate) fn new(apex: &str, names: Option<&Names>) -> Self {
         Self {
@@ -68,7 +98,7 @@ impl Zone {
 
     /// Encodes the reply to a message. Returns `None` if the message is not a query.
     pub(crate) fn respond(&self, bytes: &[u8], is_udp: bool) -> Option<Vec<u8>> {
-        let query = Message::from_vec(bytes).ok()?;
+        let query = parse_query(bytes)?;
         if query.metadata.message_type != MessageType::Query {
             return None;
         }
@@ -177,6 +207,18 @@ mod tests {
         let reply = Message::from_vec(&bytes).unwrap();
         assert!(!reply.metadata.recursion_available);
         reply
+    }
+
+    #[test]
+    fn only_the_opt_record_of_a_query_is_decoded() {
+        let header = b"\0\x01\0\0\0\x01\0\0\0\0\0\x02";
+        let question = b"\x04test\0\0\x01\0\x01";
+        let malformed_nsec = b"\0\0\x2f\0\x01\0\0\0\0\0\x01\xff";
+        let opt = b"\0\0\x29\x04\0\0\0\0\0\0\0";
+
+        let query = parse_query(&[&header[..], question, malformed_nsec, opt].concat()).unwrap();
+        assert_eq!((query.queries.len(), query.max_payload()), (1, 1024));
+        assert!(parse_query(&[&header[..], question, opt, opt].concat()).is_none());
     }
 
     #[test]
