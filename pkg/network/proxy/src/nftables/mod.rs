@@ -282,7 +282,14 @@ impl Backend for Nftables {
     }
 
     fn tidy(&mut self) -> Result<Report, BackendError> {
-        let orphans = self.sweep.poll(&mut self.socket, &self.state)?;
+        // Orphans get no traffic. An error would cause a full sync, which schedules the sweep again.
+        let orphans = self
+            .sweep
+            .poll(&mut self.socket, &self.state)
+            .unwrap_or_else(|error| {
+                tracing::warn!(reason = %error, "cannot look for unused endpoints in nftables");
+                Vec::new()
+            });
         let mut plan = plan::collect_garbage(&mut self.state);
         let mut stale = std::mem::take(&mut self.stale_due);
         self.stale_due = std::mem::take(&mut self.stale_pending);
