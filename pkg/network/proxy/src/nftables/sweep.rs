@@ -3,6 +3,7 @@
 //! while the proxy applies changes.
 
 use std::collections::HashSet;
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
@@ -19,6 +20,8 @@ use crate::model::FrontendKey;
 pub(super) struct Sweep {
     due: Vec<Unverified>,
     running: Option<JoinHandle<Result<Vec<ElementKey>, Error>>>,
+    /// The thread exits when this is dropped: the keeper cannot be forked while it runs.
+    alive: Arc<()>,
 }
 
 impl Sweep {
@@ -48,7 +51,12 @@ impl Sweep {
             && let Some(map) = self.due.pop()
         {
             let thread = std::thread::Builder::new().name("proxy-sweep".into());
-            self.running = Some(thread.spawn(|| unexpected_keys(map)).map_err(Error::Open)?);
+            let owner = Arc::downgrade(&self.alive);
+            self.running = Some(
+                thread
+                    .spawn(move || unexpected_keys(map, &owner))
+                    .map_err(Error::Open)?,
+            );
         }
         Ok(Vec::new())
     }
@@ -56,7 +64,7 @@ impl Sweep {
 
 /// The keys that were not looked up. A concurrent deletion can make the dump skip one. That orphan stays
 /// until the next sweep, or until a frontend needs its key.
-fn unexpected_keys(map: Unverified) -> Result<Vec<ElementKey>, Error> {
+fn unexpected_keys(map: Unverified, owner: &Weak<()>) -> Result<Vec<ElementKey>, Error> {
     let Unverified {
         family,
         set,
@@ -70,6 +78,10 @@ fn unexpected_keys(map: Unverified) -> Result<Vec<ElementKey>, Error> {
         family,
         &layout::table(family),
         |key, _, _| {
+            if owner.strong_count() == 0 {
+                // A dump has no other early exit. Unlike a panic, this does not run the panic hook.
+                std::panic::resume_unwind(Box::new(()));
+            }
             if keys.binary_search(&key).is_err() {
                 unexpected.insert(key);
             }
