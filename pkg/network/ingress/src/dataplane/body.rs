@@ -14,7 +14,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::http1::{self, Connection, Pipe, Splice, cannot_splice};
+use super::http1::{self, Connection, HeaderCase, Pipe, Splice, cannot_splice};
 use super::rate_limiter::RateLimiter;
 use super::telemetry::Record;
 use super::upgrade::UpgradedBackend;
@@ -62,6 +62,8 @@ pub(super) struct Body {
     limiter: Option<Box<RateLimiter>>,
     /// Whether to close the connection after the response (`keep-alive: 0`).
     pub(super) closes_connection: bool,
+    /// The backend's spelling of the response's header names.
+    pub(super) header_case: HeaderCase,
 }
 
 enum Content {
@@ -382,32 +384,27 @@ impl HttpBody for Upload {
 }
 
 impl Body {
-    pub(super) fn text(text: impl Into<Bytes>) -> Self {
-        let text: Bytes = text.into();
+    fn new(content: Content) -> Self {
         Self {
-            content: Content::Text(if text.is_empty() { None } else { Some(text) }),
+            content,
             record: None,
             limiter: None,
             closes_connection: false,
+            header_case: HeaderCase::default(),
         }
+    }
+
+    pub(super) fn text(text: impl Into<Bytes>) -> Self {
+        let text: Bytes = text.into();
+        Self::new(Content::Text(if text.is_empty() { None } else { Some(text) }))
     }
 
     pub(super) fn relayed(incoming: Source, read_timeout: Duration) -> Self {
-        Self {
-            content: Content::Relayed(TimeoutBody::new(incoming, read_timeout)),
-            record: None,
-            limiter: None,
-            closes_connection: false,
-        }
+        Self::new(Content::Relayed(TimeoutBody::new(incoming, read_timeout)))
     }
 
     pub(super) fn upgraded(backend: UpgradedBackend) -> Self {
-        Self {
-            content: Content::Upgraded(Some(backend)),
-            record: None,
-            limiter: None,
-            closes_connection: false,
-        }
+        Self::new(Content::Upgraded(Some(backend)))
     }
 
     /// Takes the connection to relay after the response.
@@ -426,6 +423,11 @@ impl Body {
     /// Drops the content: a response to HEAD contains only its length.
     pub(super) fn discard_content(&mut self) {
         self.content = Content::Text(None);
+    }
+
+    pub(super) fn with_header_case(mut self, case: HeaderCase) -> Self {
+        self.header_case = case;
+        self
     }
 
     pub(super) fn with_rate_limit(mut self, rate: Rate) -> Self {

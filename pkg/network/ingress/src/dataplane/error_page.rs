@@ -47,9 +47,12 @@ impl Worker {
             backend_tls: None,
         };
 
-        let (mut response, _) = self.forward(route, &head, Upload::none()).await.ok()?;
+        let (mut response, upstream) = self.forward(route, &head, Upload::none()).await.ok()?;
         strip_response_headers(&mut response, &table.defaults.headers);
-        Some(response.map(|body| Body::relayed(body, table.defaults.read_timeout)))
+        Some(
+            response
+                .map(|body| Body::relayed(body, table.defaults.read_timeout).with_header_case(upstream.case)),
+        )
     }
 }
 

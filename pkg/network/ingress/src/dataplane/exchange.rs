@@ -14,7 +14,7 @@ use super::Worker;
 use super::balance::{self, Order};
 use super::body::{Body, Source, Upload};
 use super::external_auth::{AuthGrant, AuthHeaders};
-use super::forward::{ConnectTime, Head, Route};
+use super::forward::{Head, Route};
 use super::head::{self, Connection};
 use super::http1::HeaderCase;
 use super::incidents::{Exchange, Subject, Symptom};
@@ -42,14 +42,14 @@ pub(super) struct Http1Details {
 impl Worker {
     pub(super) async fn respond(
         self: &Arc<Self>,
-        connection: Connection,
+        connection: &Connection,
         request: http::Request<Source>,
         http1: Http1Details,
     ) -> Response<Body> {
         let started = Instant::now();
         let (parts, incoming) = request.into_parts();
-        let table = self.shared.table_of(&connection).load();
-        let request = match head::read(&parts, &connection, &table.defaults) {
+        let table = self.shared.table_of(connection).load();
+        let request = match head::read(&parts, connection, &table.defaults) {
             Ok(request) => request,
             Err(status) => {
                 if let Some(symptom) = Symptom::of_invalid_head(connection.client, status, &[]) {
@@ -59,7 +59,7 @@ impl Worker {
             }
         };
 
-        if let Some(response) = self.acme_challenge_response(&parts, &request, &connection) {
+        if let Some(response) = self.acme_challenge_response(&parts, &request, connection) {
             return response;
         }
 
@@ -230,10 +230,11 @@ impl Worker {
                 .map_or(&matched.route.backend_tls, |share| &share.tls)
                 .as_ref(),
         };
-        let (mut response, endpoint) = self.forward(route, &head, upload).await?;
+        let (mut response, upstream) = self.forward(route, &head, upload).await?;
         reuse::recycle(head.headers);
+        let endpoint = upstream.endpoint;
         trace.endpoint = Some(endpoint);
-        trace.connect_time = response.extensions_mut().remove::<ConnectTime>();
+        trace.connect_time = upstream.connect_time;
 
         strip_response_headers(&mut response, &defaults.headers);
         if let Some(changes) = &grant.changes {
@@ -270,7 +271,7 @@ impl Worker {
             body => relay_body(matched, request, defaults, &mut parts, body),
         };
 
-        Ok(Response::from_parts(parts, body))
+        Ok(Response::from_parts(parts, body.with_header_case(upstream.case)))
     }
 
     /// Runs the checks that can reject a request after routing and before forwarding.
@@ -472,10 +473,10 @@ fn request_id<'a>(request: &Request<'a>, options: &Headers, buffer: &'a mut [u8;
 
 /// Generates 32 hexadecimal digits without `fmt`, which would be much slower.
 fn random_id(buffer: &mut [u8; 32]) -> &str {
-    let mut bits: u128 = rand::random();
+    rand::fill(buffer);
     for digit in buffer.iter_mut() {
-        *digit = b"0123456789abcdef"[bits as usize & 15];
-        bits >>= 4;
+        let value = *digit & 15;
+        *digit = value + if value < 10 { b'0' } else { b'a' - 10 };
     }
 
     std::str::from_utf8(buffer).unwrap_or_default()

@@ -61,7 +61,15 @@ struct RetryLimits {
     backoff: Option<Duration>,
 }
 
-/// The time taken to establish the connection. It is attached to the first response on that connection.
+/// Where a response came from, and how. As extensions of the response, this would take three allocations.
+pub(super) struct Upstream {
+    pub(super) endpoint: SocketAddr,
+    pub(super) case: HeaderCase,
+    /// Set for the first response on a connection.
+    pub(super) connect_time: Option<ConnectTime>,
+}
+
+/// The time taken to establish a connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConnectTime(pub(super) Duration);
 
@@ -103,7 +111,7 @@ impl Worker {
         route: Route<'_>,
         head: &Head,
         upload: Upload,
-    ) -> Result<(Response<Source>, SocketAddr), Answer> {
+    ) -> Result<(Response<Source>, Upstream), Answer> {
         let addresses = self.addresses(route.endpoints).await?;
         let mut timeouts = Timeouts::of(&route);
         let limits = RetryLimits::of(&route);
@@ -156,13 +164,13 @@ impl Worker {
                 .attempt(&peer, head, &mut upload, &progress, is_replayable, &timeouts)
                 .await
             {
-                Ok(response) => {
+                Ok((response, upstream)) => {
                     let retry = retry_on.statuses.contains(&response.status())
                         && is_replayable
                         && limits.allows_retry(attempts);
                     let is_last_endpoint = limits.backoff.is_none() && tried.len() + 1 == addresses.len();
                     if !retry || is_last_endpoint {
-                        return Ok((response, address));
+                        return Ok((response, upstream));
                     }
                 }
 
@@ -249,7 +257,7 @@ impl Worker {
         progress: &Arc<Progress>,
         is_replayable: bool,
         timeouts: &Timeouts,
-    ) -> Result<Response<Source>, Failure> {
+    ) -> Result<(Response<Source>, Upstream), Failure> {
         let check = if is_replayable {
             LivenessCheck::Readiness
         } else {
@@ -286,11 +294,13 @@ impl Worker {
             };
 
             let FailedSend { error, unsent } = match result {
-                Ok(mut response) => {
-                    if let Some(connect_time) = connect_time {
-                        response.extensions_mut().insert(connect_time);
-                    }
-                    return Ok(response);
+                Ok((response, case)) => {
+                    let upstream = Upstream {
+                        endpoint: peer.address,
+                        case,
+                        connect_time,
+                    };
+                    return Ok((response, upstream));
                 }
                 Err(failure) => failure,
             };
@@ -339,7 +349,7 @@ async fn send_http2(
     head: &Head,
     body: Upload,
     timeouts: &Timeouts,
-) -> Result<Response<Source>, FailedSend> {
+) -> Result<(Response<Source>, HeaderCase), FailedSend> {
     let progress = body.progress().clone();
     let request = head
         .request(peer, body)
@@ -353,7 +363,7 @@ async fn send_http2(
     };
 
     match result {
-        Ok(response) => Ok(response.map(Source::Http2)),
+        Ok(response) => Ok((response.map(Source::Http2), HeaderCase::default())),
         Err(mut error) => {
             let unsent = error.take_message().map(Request::into_body);
             let error = SendError::Connection(io::Error::other(error.into_error()));

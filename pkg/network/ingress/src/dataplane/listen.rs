@@ -1,17 +1,13 @@
 //! Listeners for HTTP and HTTPS, and the connections that they accept.
 
-use std::convert::Infallible;
+mod http2;
+mod write_batch;
+
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener as StdListener};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use http::{Method, Request, Response, StatusCode, header};
-use hyper::body::Body as _;
-use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use socket2::{Domain, Protocol, Socket, Type};
 use svcnet_handover::Inherited;
 use svcnet_netlink::listening_process::{ListeningProcess, listening_processes};
@@ -19,21 +15,18 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::body::{Body, Source};
 use super::entrance::Entrance;
-use super::exchange::Http1Details;
 use super::head::Connection;
-use super::http1::{self, HEAD_MAX, Stream};
+use super::http1::{self, Stream};
 use super::incidents::{Subject, Symptom};
 use super::telemetry::OpenConnection;
-use super::{HEAD_TIMEOUT, IDLE_TIMEOUT, Server, Worker, proxy_protocol};
+use super::{HEAD_TIMEOUT, Server, Worker, proxy_protocol};
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::request::Scheme;
 
 const BACKLOG: i32 = 4096;
 /// The delay after a failure to accept a connection.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-const STREAMS_MAX: u32 = 128;
 const HTTPS: u16 = 443;
 
 #[derive(Debug, thiserror::Error)]
@@ -324,64 +317,11 @@ impl Worker {
 
         if is_http2 {
             // Boxed: connections with HTTP/1 need much less memory.
-            Box::pin(self.http2(stream, connection)).await
+            Ok(Box::pin(self.http2(stream, connection)).await?)
         } else {
             Ok(self.http1(stream, connection).await?)
         }
     }
-
-    async fn http2(
-        self: Arc<Self>,
-        stream: http1::Connection,
-        connection: Connection,
-    ) -> Result<(), BoxError> {
-        let shutdown = self.shared.shutdown.clone();
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
-            .keep_alive_interval(IDLE_TIMEOUT)
-            .max_header_list_size(HEAD_MAX as u32)
-            .max_concurrent_streams(STREAMS_MAX);
-
-        let service = service_fn(move |request: Request<Incoming>| {
-            let worker = self.clone();
-            let connection = connection.clone();
-            async move {
-                let is_head = request.method() == Method::HEAD;
-                let mut response = worker
-                    .respond(connection, request.map(Source::Http2), Http1Details::default())
-                    .await;
-                remove_forbidden_content(&mut response, is_head);
-                Ok::<_, Infallible>(response)
-            }
-        });
-
-        let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
-        tokio::select! {
-            served = serving.as_mut() => return Ok(served?),
-            () = shutdown.cancelled() => serving.as_mut().graceful_shutdown(),
-        }
-        Ok(serving.await?)
-    }
-}
-
-/// Over HTTP/2, hyper sends any body, but clients treat one as a protocol error in a response to HEAD, or with
-/// the status 204 or 304 (RFC 9113, section 8.1.1).
-fn remove_forbidden_content(response: &mut Response<Body>, is_head: bool) {
-    let is_bodiless = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status());
-    if !is_head && !is_bodiless {
-        return;
-    }
-
-    if !is_bodiless
-        && response.body().is_generated()
-        && let Some(length) = response.body().size_hint().exact()
-    {
-        response
-            .headers_mut()
-            .insert(header::CONTENT_LENGTH, length.into());
-    }
-    response.body_mut().discard_content();
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -52,7 +52,7 @@ struct IdleConnection {
 
 /// Sends requests on a connection.
 pub(super) enum Sender {
-    Http1(Backend),
+    Http1(Box<Backend>),
     /// Requests share the connection.
     Http2(http2::SendRequest<Upload>),
 }
@@ -137,7 +137,7 @@ impl PoolReturn {
         }
     }
 
-    pub(super) fn put(&self, backend: Backend) {
+    pub(super) fn put(&self, backend: Box<Backend>) {
         self.pool.put(&self.peer, Sender::Http1(backend));
     }
 }

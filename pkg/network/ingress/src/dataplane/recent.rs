@@ -163,8 +163,7 @@ pub(super) fn header_or_dash<'r>(request: &Request<'r>, name: HeaderName) -> &'r
 }
 
 fn truncate_field(text: &str) -> &str {
-    let end = (0..=text.len().min(FIELD_MAX)).rfind(|end| text.is_char_boundary(*end));
-    &text[..end.unwrap_or_default()]
+    &text[..text.floor_char_boundary(FIELD_MAX)]
 }
 
 impl StoredLine {

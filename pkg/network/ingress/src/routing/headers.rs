@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 
+use http::header::Entry;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use crate::routing::defaults::Defaults;
@@ -205,8 +206,11 @@ pub(crate) fn to_backend_via(
     }
 
     describe_certificate(&mut headers, matched.route, request);
-    if !headers.contains_key(&REQUEST_ID) {
-        set(&mut headers, REQUEST_ID, request.id);
+    if !request.id.is_empty()
+        && let Entry::Vacant(entry) = headers.entry(REQUEST_ID)
+        && let Ok(id) = HeaderValue::from_str(request.id)
+    {
+        entry.insert(id);
     }
     if matched.route.users.is_some() {
         headers.remove(header::AUTHORIZATION);

@@ -72,7 +72,16 @@ impl PathMatch {
 
 /// Decodes the path, merges slashes and resolves dot segments, as nginx does before it looks for a location.
 pub fn normalise(raw: &str) -> Result<String, BadPath> {
+    if is_normal(raw) {
+        return Ok(raw.to_string());
+    }
     resolve(raw, AboveRoot::Reject)
+}
+
+/// Whether a path obviously has nothing to decode, resolve or reject, like most.
+fn is_normal(raw: &str) -> bool {
+    let mut pairs = raw.as_bytes().windows(2);
+    raw.starts_with('/') && !pairs.any(|pair| matches!(pair, [b'/', b'/' | b'.'] | [_, b'%' | 0]))
 }
 
 fn resolve(raw: &str, above_root: AboveRoot) -> Result<String, BadPath> {
@@ -168,6 +177,20 @@ pub(crate) fn escape(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_shortcut_for_normal_paths_changes_no_result() {
+        let mut paths = vec![String::new()];
+        for _ in 0..5 {
+            paths = paths
+                .iter()
+                .flat_map(|path| ["/", ".", "é", "%2e", "\0"].map(|part| format!("{path}{part}")))
+                .collect();
+            for path in &paths {
+                assert_eq!(normalise(path), resolve(path, AboveRoot::Reject), "{path:?}");
+            }
+        }
+    }
 
     #[test]
     fn dot_segments_are_found_in_any_spelling() {

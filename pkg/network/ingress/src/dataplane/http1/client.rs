@@ -19,7 +19,7 @@ use crate::dataplane::body::{Source, Upload};
 use crate::dataplane::forward::{Head, SendError, Timeouts};
 use crate::dataplane::pool::{LivenessCheck, PoolReturn};
 
-/// A connection to a backend.
+/// A connection to a backend. It is always boxed, because each request moves it several times.
 pub(in crate::dataplane) struct Backend {
     connection: Connection,
     deadline: Deadline,
@@ -27,7 +27,7 @@ pub(in crate::dataplane) struct Backend {
 
 /// A response body. The connection returns to its pool once the body is complete.
 pub(in crate::dataplane) struct Download {
-    backend: Option<Backend>,
+    backend: Option<Box<Backend>>,
     /// The rest of the request, if the backend responded before reading all of it.
     request: Option<Outgoing<Upload>>,
     persistent: bool,
@@ -35,11 +35,11 @@ pub(in crate::dataplane) struct Download {
 }
 
 impl Backend {
-    pub(in crate::dataplane) fn new(connection: Connection, timeouts: &Timeouts) -> Self {
-        Self {
+    pub(in crate::dataplane) fn new(connection: Connection, timeouts: &Timeouts) -> Box<Self> {
+        Box::new(Self {
             connection,
             deadline: Deadline::after(timeouts.send),
-        }
+        })
     }
 
     /// Whether the connection can accept a request.
@@ -49,22 +49,24 @@ impl Backend {
 
     /// Sends a request and reads the head of the response.
     pub(in crate::dataplane) async fn send(
-        mut self,
+        mut self: Box<Self>,
         head: &Head,
         upload: Upload,
         timeouts: &Timeouts,
         pool_return: PoolReturn,
-    ) -> Result<Response<Source>, SendError> {
+    ) -> Result<(Response<Source>, HeaderCase), SendError> {
         let can_resend = head.method.is_safe() && upload.is_end_stream();
-        let mut request = outgoing(head, upload)?;
-        request.enable_splicing(&self.connection);
+        let mut request = {
+            let mut request = outgoing(head, upload)?;
+            request.enable_splicing(&self.connection);
+            Some(request)
+        };
 
         // Any other request must follow the check of its pooled connection at once.
         if can_resend {
             yield_before_write().await;
         }
 
-        let mut request = Some(request);
         let mut write_error = None;
         self.deadline.set(timeouts.send);
 
@@ -73,6 +75,7 @@ impl Backend {
         });
         let ResponseHead {
             response,
+            case,
             framing,
             persistent,
         } = received.await?;
@@ -85,7 +88,7 @@ impl Backend {
             persistent && write_error.is_none(),
             pool_return,
         );
-        Ok(Response::from_parts(parts, body))
+        Ok((Response::from_parts(parts, body), case))
     }
 
     fn poll_response(
@@ -121,7 +124,12 @@ impl Backend {
         }
 
         loop {
-            match head::response(&mut connection.received, &mut connection.searched, method) {
+            let parsed = if connection.received.len() > connection.searched {
+                head::response(&mut connection.received, &mut connection.searched, method)
+            } else {
+                Ok(None)
+            };
+            match parsed {
                 Ok(Some(head)) if is_interim(head.response.status()) => {}
                 Ok(Some(head)) => return Poll::Ready(Ok(head)),
                 Ok(None) => match connection.poll_receive(context) {
@@ -147,7 +155,7 @@ impl Backend {
     }
 
     fn body(
-        mut self,
+        mut self: Box<Self>,
         status: &StatusCode,
         framing: Framing,
         request: Option<Outgoing<Upload>>,

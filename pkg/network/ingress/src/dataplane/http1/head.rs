@@ -30,6 +30,7 @@ pub(super) struct RequestHead {
 #[derive(Debug)]
 pub(super) struct ResponseHead {
     pub(super) response: Response<()>,
+    pub(super) case: HeaderCase,
     pub(super) framing: Framing,
     pub(super) persistent: bool,
 }
@@ -50,6 +51,7 @@ pub(super) enum ParseError {
 
 /// Parses and consumes a request head once it is complete. `searched` is the number of bytes already searched
 /// for its end.
+#[inline(never)] // The fields take 32 kB of stack, which the caller would probe in every poll.
 pub(super) fn request(
     received: &mut BytesMut,
     searched: &mut usize,
@@ -110,6 +112,7 @@ fn escaped_uri(raw: &[u8]) -> Result<Uri, StatusCode> {
 }
 
 /// Parses and consumes a response head once it is complete. `method` is the method of the request.
+#[inline(never)] // As for `request`.
 pub(super) fn response(
     received: &mut BytesMut,
     searched: &mut usize,
@@ -148,7 +151,6 @@ pub(super) fn response(
     let mut response = Response::new(());
     *response.status_mut() = status;
     *response.headers_mut() = headers(&head, &spans)?;
-    response.extensions_mut().insert(HeaderCase::of(head));
     if let Some(reason) = reason {
         response.extensions_mut().insert(reason);
     }
@@ -164,6 +166,7 @@ pub(super) fn response(
         // With both fields the framing is ambiguous, so data after this response cannot be trusted.
         persistent: is_persistent(response.headers(), version) && !has_both,
         response,
+        case: HeaderCase::of(head),
     };
     Ok(Some(head))
 }

@@ -27,7 +27,7 @@ pub(super) use splice::{Pipe, Splice, cannot_splice};
 
 /// The maximum size of a head, as for HTTP/2.
 pub(super) const HEAD_MAX: usize = 64 << 10;
-/// The initial capacity for a head that is written. It is the largest size that `svcnet_heap` caches.
+/// The initial capacity for a head that is written. Allocators are fastest below 1 KiB.
 const HEAD_CAPACITY: usize = 1008;
 /// The maximum number of fields in a head: the default of nginx's `max_headers`.
 const FIELDS_MAX: usize = 1000;

@@ -176,7 +176,7 @@ impl Worker {
     ) -> io::Result<AfterResponse> {
         match received {
             ClientInput::Request(head) => {
-                return self.exchange(client, deadline, *head, origin.clone()).await;
+                return self.exchange(client, deadline, head, origin).await;
             }
 
             ClientInput::Invalid(status) => {
@@ -206,12 +206,12 @@ impl Worker {
         self: &Arc<Self>,
         client: &Client,
         deadline: &mut Deadline,
-        head: RequestHead,
-        origin: Origin,
+        head: Box<RequestHead>,
+        origin: &Origin,
     ) -> io::Result<AfterResponse> {
         let RequestHead {
             parts, framing, case, ..
-        } = head;
+        } = *head;
         let upgrade = Upgrade::requested(&parts, framing != Framing::Length(0));
         let mut response_context = ResponseContext {
             is_head: parts.method == Method::HEAD,
@@ -355,7 +355,7 @@ impl Client {
             parts.headers.remove(header::CONNECTION);
         }
 
-        let mut head = write_head(status, &parts.extensions, &parts.headers);
+        let mut head = write_head(status, &parts.extensions, &parts.headers, &body.header_case);
         match (persistent, request.version) {
             _ if status == StatusCode::SWITCHING_PROTOCOLS => {}
             (false, _) => write_field(&mut head, b"Connection", b"close"),
@@ -467,7 +467,12 @@ impl Client {
 }
 
 /// Writes the status line and the header fields, except the connection and framing fields.
-fn write_head(status: StatusCode, extensions: &Extensions, headers: &HeaderMap) -> BytesMut {
+fn write_head(
+    status: StatusCode,
+    extensions: &Extensions,
+    headers: &HeaderMap,
+    case: &HeaderCase,
+) -> BytesMut {
     let mut head = BytesMut::with_capacity(HEAD_CAPACITY);
     let canonical = status.canonical_reason().unwrap_or_default().as_bytes();
     let reason = extensions.get().map_or(canonical, ReasonPhrase::as_bytes);
@@ -475,11 +480,7 @@ fn write_head(status: StatusCode, extensions: &Extensions, headers: &HeaderMap) 
         head.extend_from_slice(part);
     }
 
-    write_fields(
-        &mut head,
-        headers,
-        extensions.get().unwrap_or(&HeaderCase::default()),
-    );
+    write_fields(&mut head, headers, case);
     if !headers.contains_key(header::DATE) {
         write_date(&mut head);
     }

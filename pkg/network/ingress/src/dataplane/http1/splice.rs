@@ -12,8 +12,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Smaller bodies are copied, which is cheaper than opening a pipe.
 pub(super) const SPLICED_MIN: u64 = 128 << 10;
-/// The most bytes that a pipe holds.
+/// The nominal size of a pipe, which gets one slot for each page of it.
 const PIPE_CAPACITY: usize = 256 << 10;
+/// The most bytes in a pipe. A slot takes a whole fragment of a packet, which often has several pages.
+const FILL_MAX: u64 = 1 << 20;
 /// The limit on open pipes bounds their file descriptors and their memory. Further bodies are copied.
 static PIPES: Semaphore = Semaphore::const_new(64);
 
@@ -62,7 +64,7 @@ impl Pipe {
         socket: &TcpStream,
         bytes_max: u64,
     ) -> Poll<io::Result<u64>> {
-        let length = bytes_max.min(PIPE_CAPACITY as u64) as usize;
+        let length = bytes_max.min(FILL_MAX) as usize;
         loop {
             ready!(socket.poll_read_ready(context))?;
             match socket.try_io(Interest::READABLE, || transfer(socket, &self.writer, length)) {
