@@ -118,17 +118,7 @@ enum Benchmark {
     },
     /// HTTP requests through the ingress, nginx and haproxy (Debian: nginx-light haproxy wrk) to one backend,
     /// one worker each.
-    Ingress {
-        /// Rounds; each measures all, one after the other.
-        #[arg(long, default_value_t = 5)]
-        runs: usize,
-        /// Duration of one measurement, in seconds.
-        #[arg(long, default_value_t = 3)]
-        seconds: u32,
-        /// Concurrent connections.
-        #[arg(long, default_value_t = 32)]
-        connections: u32,
-    },
+    Ingress(ingress::Plan),
     /// Time from `lab up` to the first answered request, and memory of idle processes.
     Lab {
         /// Number of rounds.
@@ -286,11 +276,7 @@ fn main() -> anyhow::Result<()> {
             services,
             seconds,
         } => dns::measure(runs, services, seconds),
-        Benchmark::Ingress {
-            runs,
-            seconds,
-            connections,
-        } => ingress::measure(runs, seconds, connections),
+        Benchmark::Ingress(plan) => ingress::measure(&plan),
         Benchmark::DnsEntries { runs, seconds } => dns_entries::measure(runs, seconds),
         Benchmark::FastPath { runs } => fast_path::measure(runs),
         Benchmark::Lab { runs } => lab::measure(runs),

@@ -1,20 +1,20 @@
 //! Response times at a fixed rate of requests.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::TimeSpec;
 
-use super::{HAPROXY, NGINX, SVCNET};
-use crate::stats::{Spread, percentile, ratios, row};
+use super::{PerProxy, Plan, Proxy, REQUEST, RESPONSE_TIMEOUT, alternate, print, read_response, request};
+use crate::stats::{median, percentile};
 
-const CONNECTIONS: usize = 16;
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: bench.test\r\n\r\n";
+const BATCHES_PER_SECOND: u32 = 5;
+/// The start of a batch is not recorded, because another proxy has just used the caches.
+const WARM_UP: Duration = Duration::from_millis(20);
 
 struct Connection {
     stream: TcpStream,
@@ -23,78 +23,111 @@ struct Connection {
     due: Option<Instant>,
 }
 
-pub(super) fn compare(rounds: usize, seconds: u32, rate: f64) -> Result<()> {
-    let mut times: [Vec<f64>; 3] = Default::default();
-    for _ in 0..rounds {
-        for (times, port) in times.iter_mut().zip([SVCNET, NGINX, HAPROXY]) {
-            times.push(percentile(&measure(port, rate, seconds)?, 0.99));
+/// The response times of one proxy in one round, in microseconds.
+#[derive(Clone, Default)]
+struct Times {
+    all: Vec<f64>,
+    p99_of_batches: Vec<f64>,
+}
+
+pub(super) fn compare(plan: &Plan, proxies: &PerProxy<Proxy>, rate: f64) -> Result<()> {
+    let mut connections = PerProxy::<Vec<Connection>>::default();
+    for (connections, proxy) in connections.iter_mut().zip(proxies) {
+        for _ in 0..plan.connections {
+            connections.push(Connection::open(proxy.ports.http)?);
         }
     }
 
-    let [svcnet, nginx, haproxy] = &times;
-    for (name, theirs) in [("nginx", nginx), ("haproxy", haproxy)] {
-        row(
-            &format!("p99 of the response time at {rate:.0} requests per second: svcnet, {name}"),
-            &Spread::ms(svcnet).to_string(),
-            &Spread::ms(theirs).to_string(),
-            &Spread::new(&ratios(svcnet, theirs), 2).to_string(),
-        );
+    let mut rounds = vec![PerProxy::<Times>::default(); plan.runs];
+    for round in &mut rounds {
+        for index in alternate(2 * plan.seconds * BATCHES_PER_SECOND) {
+            let batch = measure_batch(&mut connections[index], rate)?;
+            round[index].p99_of_batches.push(percentile(&batch, 0.99));
+            round[index].all.extend(batch);
+        }
     }
+
+    let title = format!("median response time in us at {rate:.0} requests per second");
+    print(&rounds, |times| median(&times.all), &title, 0);
+    // A few stalls of the machine can determine the p99 of a round, but not that of most batches. Only the
+    // former shows rare stalls of a proxy, so both are printed.
+    print(
+        &rounds,
+        |times| median(&times.p99_of_batches),
+        "p99 of the median batch",
+        0,
+    );
+    print(
+        &rounds,
+        |times| percentile(&times.all, 0.99),
+        "p99 of all requests",
+        0,
+    );
     Ok(())
 }
 
-/// Response times in seconds, from when a request was due: a slow response delays others, which counts.
-fn measure(port: u16, rate: f64, seconds: u32) -> Result<Vec<f64>> {
-    let mut connections = (0..CONNECTIONS)
-        .map(|_| Connection::open(port))
-        .collect::<Result<Vec<_>>>()?;
-
+/// Response times from when a request was due: a slow response delays others, which counts.
+fn measure_batch(connections: &mut [Connection], rate: f64) -> Result<Vec<f64>> {
     let interval = Duration::from_secs_f64(1.0 / rate);
     let mut times = Vec::new();
     let mut due = Instant::now();
-    let end = due + Duration::from_secs(seconds.into());
+    let start = due + WARM_UP;
+    let end = start + Duration::from_secs(1) / BATCHES_PER_SECOND;
 
-    while Instant::now() < end {
-        for connection in &mut connections {
-            if let Some(since) = connection.due {
-                if connection.has_responded()? {
-                    times.push(since.elapsed().as_secs_f64());
-                    connection.due = None;
-                }
-            } else if due <= Instant::now() {
-                connection.stream.write_all(REQUEST)?;
-                connection.due = Some(due);
-                due += interval;
+    while due < end || !connections.iter().all(Connection::is_idle) {
+        let now = Instant::now();
+        ensure!(now < end + RESPONSE_TIMEOUT, "the proxy does not respond");
+        while due < now.min(end)
+            && let Some(connection) = connections.iter_mut().find(|connection| connection.is_idle())
+        {
+            connection.stream.write_all(REQUEST)?;
+            connection.due = Some(due);
+            due += interval;
+        }
+
+        let timeout = if due < end && connections.iter().any(Connection::is_idle) {
+            due.saturating_duration_since(Instant::now())
+        } else {
+            RESPONSE_TIMEOUT
+        };
+        for connection in wait_for_input(connections, timeout)? {
+            if read_response(&mut connection.stream, &mut connection.received)? {
+                connection.received.clear();
+                let recorded = connection.due.take().filter(|due| *due >= start);
+                times.extend(recorded.map(|due| due.elapsed().as_secs_f64() * 1e6));
             }
         }
-        wait(&connections, due)?;
     }
     Ok(times)
 }
 
-/// Waits for a response, or until the next request is due. Busy polling would take a core from the server.
-fn wait(connections: &[Connection], due: Instant) -> Result<()> {
-    let open = connections.iter().filter(|connection| connection.due.is_some());
-    let mut sockets: Vec<PollFd<'_>> = open
+/// Returns the readable connections. Busy polling would take the core from the backend.
+fn wait_for_input(
+    connections: &mut [Connection],
+    timeout: Duration,
+) -> Result<impl Iterator<Item = &mut Connection>> {
+    let busy: Vec<_> = connections
+        .iter_mut()
+        .filter(|connection| !connection.is_idle())
+        .collect();
+    let mut sockets: Vec<PollFd<'_>> = busy
+        .iter()
         .map(|connection| PollFd::new(connection.stream.as_fd(), PollFlags::POLLIN))
         .collect();
-
-    let has_idle_connection = sockets.len() < connections.len();
-    let timeout = if has_idle_connection {
-        due.saturating_duration_since(Instant::now())
-    } else {
-        RESPONSE_TIMEOUT
-    };
-
     ppoll(&mut sockets, Some(TimeSpec::from_duration(timeout)), None)?;
-    Ok(())
+
+    let readable: Vec<bool> = sockets.iter().map(|socket| socket.any() == Some(true)).collect();
+    Ok(busy
+        .into_iter()
+        .zip(readable)
+        .filter_map(|(connection, is_readable)| is_readable.then_some(connection)))
 }
 
 impl Connection {
     fn open(port: u16) -> Result<Self> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         stream.set_nodelay(true)?;
-        stream.set_nonblocking(true)?;
+        request(&mut stream)?;
         Ok(Self {
             stream,
             received: Vec::new(),
@@ -102,19 +135,7 @@ impl Connection {
         })
     }
 
-    fn has_responded(&mut self) -> Result<bool> {
-        let mut buffer = [0; 1024];
-        match self.stream.read(&mut buffer) {
-            Ok(0) => anyhow::bail!("the server closed the connection"),
-            Ok(length) => self.received.extend_from_slice(&buffer[..length]),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-            Err(error) => return Err(error.into()),
-        }
-
-        let is_complete = self.received.ends_with(super::programs::BODY.as_bytes());
-        if is_complete {
-            self.received.clear();
-        }
-        Ok(is_complete)
+    fn is_idle(&self) -> bool {
+        self.due.is_none()
     }
 }

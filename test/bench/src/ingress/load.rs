@@ -7,7 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{HOST, TLS};
+use super::{HOST, Ports, Proxy};
+use crate::cpu;
 
 /// The size of a download or an upload.
 const LARGE_BYTES: usize = 4 << 20;
@@ -23,6 +24,7 @@ pub(super) enum Load {
     Http,
     Https,
     Http2,
+    Http2Pages,
     /// One request for each connection.
     Handshakes,
     Downloads,
@@ -32,7 +34,6 @@ pub(super) enum Load {
 /// The clients of one measurement.
 #[derive(Clone, Copy)]
 pub(super) struct Clients<'a> {
-    pub(super) seconds: u32,
     pub(super) connections: u32,
     /// The directory of [`write_files`].
     pub(super) directory: &'a Path,
@@ -62,38 +63,35 @@ impl Load {
             Self::Http => "HTTP requests",
             Self::Https => "HTTPS requests",
             Self::Http2 => "HTTP/2 requests",
+            Self::Http2Pages => "HTTP/2 requests for 2 KiB",
             Self::Handshakes => "new TLS connections",
             Self::Downloads => "downloads of 4 MiB",
             Self::Uploads => "uploads of 4 MiB",
         }
     }
 
-    fn url(self, port: u16) -> String {
+    fn url(self, Ports { http, https }: Ports) -> String {
         match self {
-            Self::Http => format!("http://127.0.0.1:{port}/"),
-            Self::Https | Self::Http2 | Self::Handshakes => format!("https://127.0.0.1:{}/", port + TLS),
-            Self::Downloads => format!("http://127.0.0.1:{port}/large"),
-            Self::Uploads => format!("http://127.0.0.1:{port}/upload"),
+            Self::Http => format!("http://127.0.0.1:{http}/"),
+            Self::Https | Self::Http2 | Self::Handshakes => format!("https://127.0.0.1:{https}/"),
+            Self::Http2Pages => format!("https://127.0.0.1:{https}/page"),
+            Self::Downloads => format!("http://127.0.0.1:{http}/large"),
+            Self::Uploads => format!("http://127.0.0.1:{http}/upload"),
         }
     }
 }
 
 impl Run {
     /// Loads a proxy for a second. The proxies alternate that often, because the machine's speed varies.
-    pub(super) fn add_second(
-        &mut self,
-        port: u16,
-        load: Load,
-        clients: Clients<'_>,
-        cpu_seconds: impl Fn() -> Result<f64>,
-    ) -> Result<()> {
-        let before = cpu_seconds()?;
+    pub(super) fn add_second(&mut self, proxy: &Proxy, load: Load, clients: Clients<'_>) -> Result<()> {
+        let url = load.url(proxy.ports);
+        let before = cpu::of_process_tree(proxy.program.pid())?;
         let second = match load {
-            Load::Http2 => h2load(&load.url(port), clients)?,
-            _ => wrk(&load.url(port), load, clients)?,
+            Load::Http2 | Load::Http2Pages => h2load(&url, clients)?,
+            _ => wrk(&url, load, clients)?,
         };
 
-        self.cpu_seconds += cpu_seconds()? - before;
+        self.cpu_seconds += cpu::of_process_tree(proxy.program.pid())? - before;
         self.requests += second.requests;
         self.seconds += second.seconds;
         Ok(())

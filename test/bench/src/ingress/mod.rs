@@ -1,136 +1,208 @@
-//! Requests through the ingress, against nginx and haproxy, in a network namespace of its own.
+//! Requests through `svcnet ingress`, against nginx and haproxy, in a network namespace of its own.
 
 mod latency;
 mod load;
 mod programs;
 mod reload;
+mod svcnet;
 
-use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
+use std::process::Command;
+use std::time::Duration;
 
-use anyhow::Result;
-use serde_json::json;
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 use socket2::{Domain, Socket, Type};
-use svcnet_api::connection_policy::HostNetworkPod;
-use svcnet_api::types::ObjectKey;
-use svcnet_ingress::certificate::Certificate;
-use svcnet_ingress::desired::desired;
-use svcnet_ingress::request::Scheme;
-use svcnet_ingress::view::{Ingress, Service, Slice, View};
-use svcnet_ingress::wire::{Config, Listener, Names, Server};
 use svcnet_netlink::Rtnl;
 use svcnet_netlink::netns::OwnedNetNs;
 
 use self::load::{Clients, Load, Run};
 use self::programs::Program;
-use crate::cpu;
-use crate::memory::{SETTLE, resident_mb};
+use crate::memory::{SETTLE, anonymous_mb};
 use crate::stats::{Spread, median, ratios, row};
 
-const BACKEND: u16 = 8000;
-/// The ports of the proxies for HTTP. The port for HTTPS is [`TLS`] higher.
-const SVCNET: u16 = 8001;
-const NGINX: u16 = 8002;
-const HAPROXY: u16 = 8003;
-const TLS: u16 = 10;
+/// The API rejects endpoints in 127.0.0.0/8, so the loopback link also gets this address.
+const BACKEND: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 8000);
+const SVCNET: Ports = Ports {
+    http: 10080,
+    https: 10443,
+};
+const NGINX: Ports = Ports {
+    http: 8002,
+    https: 8012,
+};
+const HAPROXY: Ports = Ports {
+    http: 8003,
+    https: 8013,
+};
 const HOST: &str = "bench.test";
+const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: bench.test\r\n\r\n";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The ingress accepts a quarter of the process's file descriptor limit, and a quarter of those from one
 /// client.
 const IDLE_CONNECTIONS: u16 = 4000;
 const IDLE_CLIENTS: u16 = 8;
 
-/// The runs of each proxy, one for each round.
-#[derive(Default)]
-struct Runs {
-    svcnet: Vec<Run>,
-    nginx: Vec<Run>,
-    haproxy: Vec<Run>,
+#[derive(clap::Args)]
+pub(crate) struct Plan {
+    /// Rounds; each measures all proxies, in alternating batches.
+    #[arg(long, default_value_t = 5)]
+    runs: usize,
+    /// Seconds of each load for each proxy in a round. The latency is measured twice as long.
+    #[arg(long, default_value_t = 3)]
+    seconds: u32,
+    /// Concurrent requests.
+    #[arg(long, default_value_t = 32)]
+    connections: u32,
+    /// What to measure [default: everything].
+    #[arg(long, value_delimiter = ',', env = "SVCNET_BENCH_LOADS")]
+    loads: Vec<Measurement>,
 }
 
-struct Peers {
-    nginx: Program,
-    haproxy: Program,
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Measurement {
+    Http,
+    Https,
+    Http2,
+    Http2Pages,
+    Handshakes,
+    Downloads,
+    Uploads,
+    Latency,
+    Idle,
+    Reload,
 }
 
-pub(crate) fn measure(rounds: usize, seconds: u32, connections: u32) -> Result<()> {
+#[derive(Clone, Copy)]
+struct Ports {
+    http: u16,
+    https: u16,
+}
+
+struct Proxy {
+    program: Program,
+    ports: Ports,
+}
+
+/// One value each for svcnet, nginx and haproxy.
+type PerProxy<T> = [T; 3];
+
+pub(crate) fn measure(plan: &Plan) -> Result<()> {
     let netns = OwnedNetNs::unique("svcnet-bench-ingress")?;
-    netns.run(|| {
-        Rtnl::open()?.set_loopback_up()?;
-        let directory = tempfile::tempdir()?;
-        let pair = rcgen::generate_simple_self_signed([HOST.to_string()])?;
-        let certificate = pair.cert.pem();
-        let key = pair.signing_key.serialize_pem();
-
-        load::write_files(directory.path())?;
-        let _backend = programs::backend(directory.path())?;
-        let peers = Peers {
-            nginx: programs::nginx(directory.path(), &certificate, &key)?,
-            haproxy: programs::haproxy(directory.path(), &certificate, &key)?,
-        };
-        let (server, _listeners) = svcnet(Certificate::parse(certificate.as_bytes(), key.as_bytes())?)?;
-
-        let clients = Clients {
-            seconds,
-            connections,
-            directory: directory.path(),
-        };
-        let peak = compare(Load::Http, rounds, clients, &peers)?;
-        for load in [
-            Load::Https,
-            Load::Http2,
-            Load::Handshakes,
-            Load::Downloads,
-            Load::Uploads,
-        ] {
-            compare(load, rounds, clients, &peers)?;
-        }
-        latency::compare(rounds, seconds, peak / 2.0)?;
-
-        let idle = idle_connection_kb()?;
-        row(
-            "memory for an idle client connection",
-            &format!("{idle:.1} kB"),
-            "",
-            "target: 2 kB",
-        );
-
-        reload::compare(rounds, &server, directory.path())?;
-        server.shutdown();
-        Ok(())
-    })?
+    netns.run(|| measure_in_namespace(plan))?
 }
 
-/// Prints the results of one load, and returns nginx's rate.
-fn compare(load: Load, rounds: usize, clients: Clients<'_>, peers: &Peers) -> Result<f64> {
-    let nginx = peers.nginx.pid();
-    let haproxy = peers.haproxy.pid();
+fn measure_in_namespace(plan: &Plan) -> Result<()> {
+    Rtnl::open()?.set_loopback_up()?;
+    let status = Command::new("ip")
+        .args(["address", "add", &BACKEND.ip().to_string(), "dev", "lo"])
+        .status()?;
+    ensure!(status.success(), "cannot add the backend's address");
 
-    let mut runs = Runs::default();
-    for _ in 0..rounds {
-        let [mut ours, mut of_nginx, mut of_haproxy] = [Run::default(); 3];
-        for _ in 0..clients.seconds {
-            ours.add_second(SVCNET, load, clients, || cpu::of_threads("ingress"))?;
-            of_nginx.add_second(NGINX, load, clients, || cpu::of_process_tree(nginx))?;
-            of_haproxy.add_second(HAPROXY, load, clients, || cpu::of_process_tree(haproxy))?;
+    let directory = tempfile::tempdir()?;
+    let directory = directory.path();
+    let pair = rcgen::generate_simple_self_signed([HOST.to_string()])?;
+    let certificate = pair.cert.pem();
+    let key = pair.signing_key.serialize_pem();
+    load::write_files(directory)?;
+
+    // The proxies get a core of their own. Otherwise their cost and latency depend on whether the scheduler
+    // puts them beside the client or the backend. Programs inherit the cores of this thread.
+    let this_thread = Pid::from_raw(0);
+    let all_cores = sched_getaffinity(this_thread)?;
+    let (proxy_core, other_cores) = split_cores(all_cores)?;
+    sched_setaffinity(this_thread, &other_cores).context("this benchmark needs two cores")?;
+    let _backend = programs::backend(directory)?;
+    let _server = svcnet::server(directory, &certificate, &key)?;
+
+    sched_setaffinity(this_thread, &proxy_core)?;
+    let proxies = [
+        (svcnet::proxy(directory)?, SVCNET),
+        (programs::nginx(directory, &certificate, &key)?, NGINX),
+        (programs::haproxy(directory, &certificate, &key)?, HAPROXY),
+    ]
+    .map(|(program, ports)| Proxy { program, ports });
+    let [ours, nginx, _] = &proxies;
+    sched_setaffinity(this_thread, &other_cores)?;
+
+    let clients = Clients {
+        connections: plan.connections,
+        directory,
+    };
+    let compare = |load| compare(load, plan, clients, &proxies);
+    for measurement in Measurement::value_variants() {
+        if !plan.loads.is_empty() && !plan.loads.contains(measurement) {
+            continue;
         }
 
-        runs.svcnet.push(ours);
-        runs.nginx.push(of_nginx);
-        runs.haproxy.push(of_haproxy);
+        match measurement {
+            Measurement::Http => compare(Load::Http)?,
+            Measurement::Https => compare(Load::Https)?,
+            Measurement::Http2 => compare(Load::Http2)?,
+            Measurement::Http2Pages => compare(Load::Http2Pages)?,
+            Measurement::Handshakes => compare(Load::Handshakes)?,
+            Measurement::Downloads => compare(Load::Downloads)?,
+            Measurement::Uploads => compare(Load::Uploads)?,
+            Measurement::Latency => latency::compare(plan, &proxies, peak_rate(nginx, plan, clients)? / 2.0)?,
+            Measurement::Idle => measure_idle_connections(ours)?,
+            Measurement::Reload => {
+                // Its client polls without a pause.
+                sched_setaffinity(this_thread, &all_cores)?;
+                reload::compare(plan.runs, directory)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the last core, and the others.
+fn split_cores(mut cores: CpuSet) -> Result<(CpuSet, CpuSet)> {
+    let index = (0..CpuSet::count())
+        .rfind(|index| cores.is_set(*index) == Ok(true))
+        .context("no core is available")?;
+
+    let mut last = CpuSet::new();
+    last.set(index)?;
+    cores.unset(index)?;
+    Ok((last, cores))
+}
+
+/// The index of the proxy for each batch. The order rotates, so that no proxy is always the first.
+fn alternate(batches_per_proxy: u32) -> impl Iterator<Item = usize> {
+    (0..batches_per_proxy as usize).flat_map(|batch| (batch..batch + 3).map(|index| index % 3))
+}
+
+fn compare(load: Load, plan: &Plan, clients: Clients<'_>, proxies: &PerProxy<Proxy>) -> Result<()> {
+    let mut rounds = vec![PerProxy::<Run>::default(); plan.runs];
+    for round in &mut rounds {
+        for index in alternate(plan.seconds) {
+            round[index].add_second(&proxies[index], load, clients)?;
+        }
     }
 
-    print(&runs, Run::rate, &format!("{} per second", load.name()), 0);
-    print(&runs, Run::cost, "CPU time for each in us, kernel included", 2);
-
-    let nginx_rates: Vec<f64> = runs.nginx.iter().map(Run::rate).collect();
-    Ok(median(&nginx_rates))
+    print(&rounds, Run::rate, &format!("{} per second", load.name()), 0);
+    print(&rounds, Run::cost, "CPU time for each in us, kernel included", 2);
+    Ok(())
 }
 
-fn print(runs: &Runs, value: fn(&Run) -> f64, what: &str, digits: usize) {
-    let ours: Vec<f64> = runs.svcnet.iter().map(value).collect();
-    for (name, peer) in [("nginx", &runs.nginx), ("haproxy", &runs.haproxy)] {
-        let theirs: Vec<f64> = peer.iter().map(value).collect();
+fn peak_rate(proxy: &Proxy, plan: &Plan, clients: Clients<'_>) -> Result<f64> {
+    let mut rates = Vec::new();
+    for _ in 0..plan.runs {
+        let mut run = Run::default();
+        run.add_second(proxy, Load::Http, clients)?;
+        rates.push(run.rate());
+    }
+    Ok(median(&rates))
+}
+
+fn print<T>(rounds: &[PerProxy<T>], value: impl Fn(&T) -> f64, what: &str, digits: usize) {
+    let [ours, nginx, haproxy]: PerProxy<Vec<f64>> =
+        std::array::from_fn(|index| rounds.iter().map(|round| value(&round[index])).collect());
+
+    for (name, theirs) in [("nginx", nginx), ("haproxy", haproxy)] {
         row(
             &format!("{what}: svcnet, {name}"),
             &Spread::new(&ours, digits).to_string(),
@@ -140,87 +212,55 @@ fn print(runs: &Runs, value: fn(&Run) -> f64, what: &str, digits: usize) {
     }
 }
 
-/// Resident memory in kB that a client's connection takes after a request.
-fn idle_connection_kb() -> Result<f64> {
-    let pid = std::process::id();
+/// Prints the memory that a client's connection takes after a request.
+fn measure_idle_connections(proxy: &Proxy) -> Result<()> {
+    let pid = proxy.program.pid();
     std::thread::sleep(SETTLE);
-    let before = resident_mb(pid)?;
+    let before = anonymous_mb(pid)?;
 
     let mut connections = Vec::new();
     for n in 0..IDLE_CONNECTIONS {
         let client = Ipv4Addr::from(u32::from(Ipv4Addr::LOCALHOST) + u32::from(n % IDLE_CLIENTS));
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
         socket.bind(&SocketAddr::from((client, 0)).into())?;
-        socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, SVCNET)).into())?;
+        socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, proxy.ports.http)).into())?;
 
         let mut stream = TcpStream::from(socket);
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: bench.test\r\n\r\n")?;
-        anyhow::ensure!(stream.read(&mut [0; 1024])? > 0, "no response");
+        request(&mut stream)?;
         connections.push(stream);
     }
 
     std::thread::sleep(SETTLE);
-    Ok((resident_mb(pid)? - before) * 1000.0 / f64::from(IDLE_CONNECTIONS))
+    let kilobytes = (anonymous_mb(pid)? - before) * 1000.0 / f64::from(IDLE_CONNECTIONS);
+    row(
+        "memory for an idle client connection",
+        &format!("{kilobytes:.1} kB"),
+        "",
+        "",
+    );
+    Ok(())
 }
 
-/// The ingress with one worker and one Ingress.
-fn svcnet(default_certificate: Certificate) -> Result<(Server, [Listener; 2])> {
-    let server = Server::start(Config {
-        threads: 1,
-        names: Names::new(&[], "cluster.local")?,
-        default_certificate,
-        pod: HostNetworkPod {
-            key: ObjectKey::new("ingress-nginx", "ingress-nginx-controller-bench"),
-            labels: BTreeMap::new(),
-            addresses: Vec::new(),
-        },
-        policy: None,
-    })?;
+/// Sends one request, which must succeed.
+fn request(stream: &mut TcpStream) -> Result<()> {
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.write_all(REQUEST)?;
 
-    server.publish(desired(&view()?).table);
-    let http = server.listen((Ipv4Addr::LOCALHOST, SVCNET).into(), Scheme::Http)?;
-    let https = server.listen((Ipv4Addr::LOCALHOST, SVCNET + TLS).into(), Scheme::Https)?;
-    Ok((server, [http, https]))
+    let mut received = Vec::new();
+    while !read_response(stream, &mut received)? {}
+    Ok(())
 }
 
-/// One Ingress, which routes to the backend.
-fn view() -> Result<View> {
-    let mut view = View::default();
-    let service = json!({
-        "metadata": {"name": "a"},
-        "spec": {"clusterIP": "127.0.0.1", "ports": [{"port": BACKEND}]},
-    });
-    let slice = json!({
-        "metadata": {"name": "a", "namespace": "default", "labels": {"kubernetes.io/service-name": "a"}},
-        "addressType": "IPv4",
-        "ports": [{"name": "", "port": BACKEND}],
-        "endpoints": [{"addresses": ["127.0.0.1"]}],
-    });
+/// Reads once, and returns whether the response is complete.
+fn read_response(stream: &mut TcpStream, received: &mut Vec<u8>) -> Result<bool> {
+    const STATUS: &[u8] = b"HTTP/1.1 200 ";
 
-    let key = ObjectKey::new("default", "a");
-    view.services
-        .set(key.clone(), Some(Service::of(&serde_json::from_value(service)?)));
-    view.slices
-        .set(key.clone(), Slice::of(&serde_json::from_value(slice)?));
-    view.ingresses.set(key, Some(ingress(HOST, None)?));
-    Ok(view)
-}
+    let mut buffer = [0; 1024];
+    let length = stream.read(&mut buffer)?;
+    ensure!(length > 0, "the proxy closed the connection");
 
-fn ingress(host: &str, redirect: Option<&str>) -> Result<Ingress> {
-    let mut annotations = BTreeMap::from([("kubernetes.io/ingress.class", "nginx")]);
-    if let Some(target) = redirect {
-        annotations.insert("nginx.ingress.kubernetes.io/temporal-redirect", target);
-    }
-
-    let backend = json!({"service": {"name": "a", "port": {"number": BACKEND}}});
-    let ingress = json!({
-        "metadata": {"name": "a", "annotations": annotations},
-        "spec": {
-            "rules": [{
-                "host": host,
-                "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]},
-            }],
-        },
-    });
-    Ok(Ingress::of(&serde_json::from_value(ingress)?))
+    received.extend_from_slice(&buffer[..length]);
+    let is_success = received.len() < STATUS.len() || received.starts_with(STATUS);
+    ensure!(is_success, "a request failed: {}", received.escape_ascii());
+    Ok(received.ends_with(programs::BODY.as_bytes()))
 }

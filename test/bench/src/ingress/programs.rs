@@ -7,10 +7,11 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use super::{BACKEND, HAPROXY, NGINX, TLS};
+use super::{BACKEND, HAPROXY, NGINX, Ports};
 
 /// The body of the backend's responses.
 pub(super) const BODY: &str = "hello\n";
+const PAGE_BYTES: usize = 2 << 10;
 
 /// The headers that ingress-nginx sends to backends.
 const HEADERS: &str = "proxy_set_header Host $http_host; proxy_set_header X-Request-ID $request_id;
@@ -37,20 +38,23 @@ pub(super) struct Program(Child);
 
 pub(super) fn backend(directory: &Path) -> Result<Program> {
     let text = BODY.trim_end();
+    let port = BACKEND.port();
+    let page = "x".repeat(PAGE_BYTES);
     let root = directory.display();
     // `return` would respond before an upload has arrived, but `proxy_pass` reads it first.
     let server = format!(
         "server {{
-          listen 127.0.0.1:{BACKEND} backlog=4096;
+          listen {port} backlog=4096;
           location / {{ return 200 '{text}\\n'; }}
+          location = /page {{ return 200 {page}; }}
           location = /large {{ root {root}; sendfile on; }}
           location = /upload {{
-            client_body_buffer_size 8m; proxy_pass http://127.0.0.1:{BACKEND}/;
+            client_body_buffer_size 8m; proxy_pass http://{BACKEND}/;
             proxy_pass_request_body off; proxy_set_header Content-Length '';
           }}
         }}"
     );
-    start_nginx(&directory.join("backend"), &server, BACKEND)
+    start_nginx(&directory.join("backend"), &server, port)
 }
 
 pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Program> {
@@ -60,12 +64,12 @@ pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Pr
     fs::write(directory.join("key"), key)?;
 
     let path = directory.display();
-    let tls_port = NGINX + TLS;
+    let Ports { http, https } = NGINX;
     // TLS is configured as in ingress-nginx.
     let servers = format!(
-        "upstream backend {{ server 127.0.0.1:{BACKEND}; keepalive 320; keepalive_requests 1000000000; }}
+        "upstream backend {{ server {BACKEND}; keepalive 320; keepalive_requests 1000000000; }}
         server {{
-          listen 127.0.0.1:{NGINX} backlog=4096; listen 127.0.0.1:{tls_port} ssl http2 backlog=4096;
+          listen 127.0.0.1:{http} backlog=4096; listen 127.0.0.1:{https} ssl http2 backlog=4096;
           ssl_certificate {path}/crt; ssl_certificate_key {path}/key; ssl_protocols TLSv1.2 TLSv1.3;
           ssl_session_cache shared:SSL:10m; ssl_session_tickets off; ssl_buffer_size 4k;
           proxy_http_version 1.1; {HEADERS} proxy_set_header Connection '';
@@ -74,7 +78,7 @@ pub(super) fn nginx(directory: &Path, certificate: &str, key: &str) -> Result<Pr
           location = /upload {{ proxy_pass http://backend; {UNBUFFERED} }}
         }}"
     );
-    start_nginx(&directory, &servers, NGINX)
+    start_nginx(&directory, &servers, http)
 }
 
 pub(super) fn start_nginx(directory: &Path, servers: &str, port: u16) -> Result<Program> {
@@ -86,7 +90,10 @@ pub(super) fn start_nginx(directory: &Path, servers: &str, port: u16) -> Result<
         .arg("-p")
         .arg(directory)
         .arg("-c")
-        .arg(directory.join("config"));
+        .arg(directory.join("config"))
+        // Otherwise the backend maps a new buffer for each upload, and its page faults limit the rate.
+        .env("MALLOC_MMAP_THRESHOLD_", (16 << 20).to_string())
+        .env("MALLOC_TRIM_THRESHOLD_", (128 << 20).to_string());
     Program::start(command, port)
 }
 
@@ -110,7 +117,7 @@ pub(super) fn write_config(directory: &Path, servers: &str) -> Result<()> {
 pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<Program> {
     let file = directory.join("haproxy");
     let pem = directory.join("haproxy.pem");
-    let tls_port = HAPROXY + TLS;
+    let Ports { http, https } = HAPROXY;
     fs::write(&pem, [certificate, key].concat())?;
 
     let pem = pem.display();
@@ -128,23 +135,23 @@ pub(super) fn haproxy(directory: &Path, certificate: &str, key: &str) -> Result<
           option splice-request
           option splice-response
         frontend f
-          bind 127.0.0.1:{HAPROXY}
-          bind 127.0.0.1:{tls_port} ssl crt {pem} alpn h2,http/1.1
+          bind 127.0.0.1:{http}
+          bind 127.0.0.1:{https} ssl crt {pem} alpn h2,http/1.1 prefer-client-ciphers
           {HAPROXY_HEADERS}
           default_backend b
         backend b
-          server s 127.0.0.1:{BACKEND}\n"
+          server s {BACKEND}\n"
     );
 
     fs::write(&file, config)?;
     let mut command = Command::new("haproxy");
     command.arg("-db").arg("-f").arg(&file);
-    Program::start(command, HAPROXY)
+    Program::start(command, http)
 }
 
 impl Program {
     /// Waits until the program accepts connections.
-    fn start(mut command: Command, port: u16) -> Result<Self> {
+    pub(super) fn start(mut command: Command, port: u16) -> Result<Self> {
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let child = command
             .spawn()
