@@ -22,6 +22,7 @@ mod path;
 mod peer;
 mod policy;
 mod processes;
+mod routes;
 mod scale;
 mod stats;
 mod store;
@@ -200,6 +201,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 5)]
         runs: usize,
     },
+    /// HTTPRoutes and Ingresses: their status, their propagation, changes under traffic, and thousands of them.
+    Routes(routes::Plan),
     /// The control plane with simulated kubelets, against kube-apiserver with etcd, kube-controller-manager
     /// and kube-scheduler, which must be on the PATH.
     Scale(scale::Plan),
@@ -296,6 +299,7 @@ fn main() -> anyhow::Result<()> {
         } => policy::measure(policies, pods, runs, connections),
         Benchmark::Processes { services, runs } => processes::measure(services, runs),
         Benchmark::Restart { services, runs } => change::measure_restart(services, runs),
+        Benchmark::Routes(plan) => routes::measure(&plan),
         Benchmark::Scale(plan) => scale::measure(&plan),
         Benchmark::Store {
             runs,
