@@ -65,7 +65,7 @@ fn change_under_traffic(plan: &Plan, cluster: &Cluster, route: &Route) -> Result
     })
 }
 
-/// Waits for each change to take effect, so that ignoring it cannot pass. Returns the failures of that polling.
+/// Waits for each change to take effect, so that ignoring it cannot pass. Returns the failed polls.
 fn change(plan: &Plan, cluster: &Cluster, mut route: Route) -> Result<u32> {
     let neighbor = Route::new(route.kind, Layout::Paths, plan.few.into());
     let mut client = cluster.connect(route.kind)?;

@@ -201,9 +201,12 @@ impl Route {
 pub(super) fn gateway() -> Object {
     let fields = json!({"spec": {
         "gatewayClassName": "svcnet",
-        "listeners": [
-            {"name": "http", "port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}},
-        ],
+        "listeners": [{
+            "name": "http",
+            "port": 80,
+            "protocol": "HTTP",
+            "allowedRoutes": {"namespaces": {"from": "All"}},
+        }],
     }});
     Object::new(
         resource(GATEWAY_GROUP, "v1", "Gateway"),
