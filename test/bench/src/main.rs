@@ -60,6 +60,8 @@ enum Benchmark {
         #[arg(long, default_value_t = 300)]
         connections: u32,
     },
+    /// Builds of svcnet against each other: the start of a process, and a server under repeated churn.
+    Builds(scale::builds::Plan),
     /// CNI ADD and DEL against the reference plugins, which must be installed.
     Cni {
         /// Rounds; each measures both, one after the other.
@@ -255,6 +257,7 @@ fn main() -> anyhow::Result<()> {
             runs,
             connections,
         } => backends::measure(services, runs, connections),
+        Benchmark::Builds(plan) => scale::builds::measure(&plan),
         Benchmark::Cni { runs } => cni::measure(runs),
         Benchmark::Change {
             services,

@@ -1,7 +1,7 @@
 //! The two control planes, and the credentials of their nodes.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
@@ -44,6 +44,10 @@ impl Drop for ControlPlane {
 
 impl ControlPlane {
     pub(super) async fn svcnet() -> Result<Self> {
+        Self::svcnet_from(&svcnet_e2e::binary()).await
+    }
+
+    pub(super) async fn svcnet_from(binary: &Path) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let port = port::reserve()?;
         let pki = directory.path().join("data/pki");
@@ -57,8 +61,13 @@ impl ControlPlane {
             directory,
         };
 
-        let mut server = svcnet_e2e::role_command();
+        let script = format!(r#"{} && exec "$@""#, svcnet_e2e::HIDE_INIT);
+        let mut server = Command::new("unshare");
         server
+            .args(["--mount", "--", "sh", "-c", &script, "sh"])
+            .arg(binary)
+            .env("SVCNET_CONFIG", "/dev/null")
+            .env_remove("KUBECONFIG")
             .args(["server", "--disable-agent", "--node-name=server", CLUSTER_CIDR])
             .args(["--node-ip=127.0.0.1", "--metrics-bind-address=127.0.0.1:0"])
             .arg(format!("--secure-port={port}"))

@@ -3,6 +3,7 @@
 //! only a loopback link.
 
 mod api;
+pub(crate) mod builds;
 mod control_plane;
 mod kubelet;
 mod objects;
@@ -92,7 +93,7 @@ const METRICS: [Metric; 6] = [
         name: "anonymous memory with all pods",
         read: |sample| sample.memory_with_pods,
         unit: " MB",
-        bar: "bar 120 MB",
+        bar: "bar 160 MB",
     },
     Metric {
         name: "anonymous memory after deleting them",
@@ -103,7 +104,12 @@ const METRICS: [Metric; 6] = [
 ];
 
 pub(crate) fn measure(plan: &Plan) -> Result<()> {
-    // Both control planes use the disk of the build directory, since /tmp may be a tmpfs.
+    run_isolated(async || all_sizes(plan).await)
+}
+
+/// Runs `work` in a new network namespace.
+fn run_isolated(work: impl AsyncFnOnce() -> Result<()> + Send) -> Result<()> {
+    // The control planes use the disk of the build directory, since /tmp may be a tmpfs.
     let directory = std::env::current_dir()?.join("target");
     std::fs::create_dir_all(&directory)?;
     _ = tempfile::env::override_temp_dir(&directory);
@@ -113,7 +119,7 @@ pub(crate) fn measure(plan: &Plan) -> Result<()> {
     // Threads and processes inherit the network namespace of the thread that starts them.
     netns.run(|| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        runtime.block_on(all_sizes(plan))
+        runtime.block_on(work())
     })?
 }
 

@@ -107,6 +107,15 @@ impl Workload {
         }
         Ok(())
     }
+
+    /// Events outlive their subjects by an hour, so they would accumulate over repeated rollouts.
+    pub(super) async fn delete_events(&self) -> Result<()> {
+        for deployment in self.deployments.iter().step_by(DEPLOYMENTS_PER_NAMESPACE) {
+            let path = format!("{CORE}/namespaces/{}/events", deployment.namespace);
+            self.api.call(Method::DELETE, &path, &Value::Null).await?;
+        }
+        Ok(())
+    }
 }
 
 fn is_ready(endpoint: &Endpoint) -> bool {
