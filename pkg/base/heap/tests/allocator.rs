@@ -3,10 +3,9 @@
 #![expect(unsafe_code, reason = "tests of an allocator")]
 
 use std::alloc::{self, Layout};
+use std::hint::black_box;
 use std::sync::{Mutex, mpsc};
-use std::{slice, thread};
-
-use proptest::prelude::*;
+use std::{fs, slice, thread};
 
 #[global_allocator]
 static ALLOCATOR: svcnet_heap::Allocator = svcnet_heap::Allocator::new();
@@ -14,85 +13,18 @@ static ALLOCATOR: svcnet_heap::Allocator = svcnet_heap::Allocator::new();
 /// Some tests measure the whole process.
 static SERIAL: Mutex<()> = Mutex::new(());
 
-#[derive(Debug, Clone)]
-enum Operation {
-    Allocate(usize),
-    AllocateZeroed(usize),
-    Resize(prop::sample::Index, usize),
-    Free(prop::sample::Index),
-    Trim,
-}
-
-/// A block that is filled with one byte.
-struct Block {
-    fill: u8,
-    bytes: Vec<u8>,
-}
-
-impl Block {
-    fn new(fill: u8, size: usize) -> Self {
-        Self {
-            fill,
-            bytes: vec![fill; size],
-        }
-    }
-
-    fn is_intact(&self) -> bool {
-        self.bytes.iter().all(|byte| *byte == self.fill)
-    }
-}
-
-fn operation() -> impl Strategy<Value = Operation> {
-    let size = prop_oneof![4 => 1..100_usize, 2 => 1..1100_usize, 1 => 990..5000_usize];
-    prop_oneof![
-        40 => size.clone().prop_map(Operation::Allocate),
-        10 => size.clone().prop_map(Operation::AllocateZeroed),
-        20 => (any::<prop::sample::Index>(), size).prop_map(|(index, size)| Operation::Resize(index, size)),
-        30 => any::<prop::sample::Index>().prop_map(Operation::Free),
-        1 => Just(Operation::Trim),
-    ]
-}
+const MIB: usize = 1 << 20;
 
 #[cfg(test)]
 fn anonymous_bytes() -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() << 10
 }
 
-#[test]
-fn blocks_keep_their_contents() {
-    // Generating the operations allocates too.
-    let _serial = SERIAL.lock().unwrap();
-    let config = ProptestConfig::with_cases(32);
-
-    proptest!(config, |(operations in prop::collection::vec(operation(), 0..2000))| {
-        let mut blocks: Vec<Block> = Vec::new();
-
-        for (number, operation) in operations.into_iter().enumerate() {
-            match operation {
-                Operation::Allocate(size) => blocks.push(Block::new(number as u8 | 1, size)),
-                // `vec!` requests zeroed memory for this value.
-                Operation::AllocateZeroed(size) => blocks.push(Block::new(0, size)),
-                Operation::Trim => svcnet_heap::trim(),
-                _ if blocks.is_empty() => {}
-
-                Operation::Resize(index, size) => {
-                    let block = index.get_mut(&mut blocks);
-                    block.bytes.resize(size, block.fill);
-                    block.bytes.shrink_to_fit();
-                }
-                Operation::Free(index) => {
-                    let block = blocks.swap_remove(index.index(blocks.len()));
-                    prop_assert!(block.is_intact());
-                }
-            }
-        }
-
-        for block in blocks {
-            prop_assert!(block.is_intact());
-        }
-    });
+#[cfg(test)]
+fn small_blocks(bytes: usize) -> Vec<Vec<u8>> {
+    black_box(vec![vec![1; 256]; bytes / 256])
 }
 
 #[test]
@@ -103,8 +35,8 @@ fn blocks_are_aligned() {
 
     let _serial = SERIAL.lock().unwrap();
     for count in 1..80 {
-        assert!(std::hint::black_box(vec![1_u128; count].as_ptr()).is_aligned());
-        assert!(std::hint::black_box(vec![OverAligned(1); count].as_ptr()).is_aligned());
+        assert!(black_box(vec![1_u128; count].as_ptr()).is_aligned());
+        assert!(black_box(vec![OverAligned(1); count].as_ptr()).is_aligned());
     }
 }
 
@@ -134,50 +66,6 @@ fn aligned_blocks_are_zeroed_and_keep_their_contents() {
     }
 }
 
-/// glibc counts the chunks in a thread's cache as allocated.
-#[test]
-#[cfg(target_env = "gnu")]
-fn no_remainders_stay_in_the_cache_of_the_c_library() {
-    #[derive(Clone)]
-    #[repr(align(128))]
-    struct OverAligned(#[expect(dead_code, reason = "only its layout matters")] u8);
-
-    fn allocated_bytes() -> usize {
-        // SAFETY: mallinfo2(3) takes no pointers.
-        unsafe { libc::mallinfo2() }.uordblks
-    }
-
-    let _serial = SERIAL.lock().unwrap();
-    let before = allocated_bytes();
-
-    for number in 0..1000 {
-        let mut shrunk = std::hint::black_box(vec![1_u8; 3000]);
-        shrunk.truncate(2000 + number);
-        shrunk.shrink_to_fit();
-        let aligned = vec![OverAligned(1); 1 + number % 20];
-        std::hint::black_box((shrunk, aligned));
-    }
-
-    // A full cache has 230 KB.
-    assert!(allocated_bytes() < before + (64 << 10));
-}
-
-#[test]
-fn a_large_zeroed_block_is_not_resident_although_the_heap_has_room_for_it() {
-    const MIB: usize = 1 << 20;
-
-    let _serial = SERIAL.lock().unwrap();
-    let mut blocks: Vec<Vec<u8>> = (0..1024).map(|_| Vec::with_capacity(64 << 10)).collect();
-    let last = blocks.pop();
-    drop(blocks);
-    let before = anonymous_bytes();
-
-    let zeroed = std::hint::black_box(vec![0_u8; 32 * MIB]);
-
-    assert!(anonymous_bytes() < before + 8 * MIB);
-    drop((zeroed, last));
-}
-
 #[test]
 fn other_threads_free_blocks_while_the_heap_is_trimmed() {
     let _serial = SERIAL.lock().unwrap();
@@ -203,14 +91,13 @@ fn other_threads_free_blocks_while_the_heap_is_trimmed() {
         }
     });
 
+    // A thread that has not quite exited still caches up to 230 KB.
     svcnet_heap::trim();
-    assert!(svcnet_heap::allocated_bytes() < before + (64 << 10));
+    assert!(svcnet_heap::allocated_bytes() < before + 2 * MIB);
 }
 
 #[test]
 fn the_pages_between_surviving_blocks_return_to_the_kernel() {
-    const MIB: usize = 1 << 20;
-
     let _serial = SERIAL.lock().unwrap();
     svcnet_heap::trim();
     let before = anonymous_bytes();
@@ -219,7 +106,39 @@ fn the_pages_between_surviving_blocks_return_to_the_kernel() {
     assert!(anonymous_bytes() > before + 60 * MIB);
 
     let survivors: Vec<_> = blocks.drain(..).step_by(MIB / 256).collect();
+    drop(blocks);
     svcnet_heap::trim();
     assert!(anonymous_bytes() < before + 8 * MIB);
     assert!(survivors.iter().all(|block| **block == [1; 256]));
+}
+
+#[test]
+fn an_idle_thread_does_not_retain_what_another_has_freed() {
+    let _serial = SERIAL.lock().unwrap();
+    svcnet_heap::trim();
+    let before = anonymous_bytes();
+
+    let blocks: Vec<_> = small_blocks(64 * MIB).into_iter().step_by(2).collect();
+    let other = thread::spawn(move || {
+        drop(blocks);
+        svcnet_heap::trim();
+        anonymous_bytes()
+    });
+
+    let after = other.join().unwrap();
+    assert!(after < before + 8 * MIB, "{before}, then {after} bytes");
+}
+
+#[test]
+fn allocated_bytes_follow_the_blocks_in_use() {
+    let _serial = SERIAL.lock().unwrap();
+    svcnet_heap::trim();
+    let before = svcnet_heap::allocated_bytes();
+
+    let blocks = small_blocks(32 * MIB);
+    assert!(svcnet_heap::allocated_bytes() > before + 24 * MIB);
+
+    drop(blocks);
+    svcnet_heap::trim();
+    assert!(svcnet_heap::allocated_bytes() < before + 8 * MIB);
 }

@@ -131,7 +131,7 @@ pub(crate) mod memory {
         crate::memory::trim_heap();
     }
 
-    #[deprecated = "renamed to `drop_code_pages`"]
+    #[deprecated = "this frees no memory: the pages stay in the page cache"]
     pub fn let_go_of_text() {
         crate::memory::drop_code_pages();
     }

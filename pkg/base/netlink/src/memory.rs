@@ -7,8 +7,7 @@ use std::ops::Range;
 
 pub use crate::compat::memory::*;
 
-/// Configures the C library's allocator, which serves the blocks that are too large for `svcnet_heap`, for a
-/// long-running process. Call it before any thread is started.
+/// Configures the C library's allocator for a long-running process. Call it before any thread is started.
 ///
 /// By default, glibc raises both of its thresholds whenever a large block is freed, up to 32 and 64 MiB, and
 /// creates eight arenas per core, none of which reuses the free memory of another (mallopt(3)).
@@ -16,7 +15,7 @@ pub fn configure_allocator() {
     #[cfg(target_env = "gnu")]
     {
         /// Blocks of this size are mapped separately, so that freeing one returns it to the kernel. The
-        /// buffers of connections and packets are smaller. `svcnet_heap` has the same threshold.
+        /// buffers of connections and packets are smaller.
         const MMAP_THRESHOLD_BYTES: libc::c_int = 512 << 10;
         /// The free memory that may stay at the end of each arena.
         const TRIM_THRESHOLD_BYTES: libc::c_int = 1 << 20;
@@ -37,29 +36,18 @@ pub fn configure_allocator() {
 /// The allocated part of the heap in KiB, without separately mapped blocks. `None` if the C library does not
 /// report it. This visits every free block, which takes some milliseconds in a large heap.
 pub fn allocated_kib() -> Option<u64> {
-    #[cfg(target_env = "gnu")]
-    {
-        // SAFETY: mallinfo2(3) takes no pointers, and reads each arena under its lock.
-        let info = unsafe { libc::mallinfo2() };
-        u64::try_from((info.uordblks + svcnet_heap::allocated_bytes()) >> 10).ok()
-    }
-    #[cfg(not(target_env = "gnu"))]
-    None
+    cfg!(target_env = "gnu").then(|| (svcnet_heap::allocated_bytes() >> 10) as u64)
 }
 
 /// Returns free memory to the kernel. Call it after large and rare operations, such as a complete list or a
 /// full batch: it blocks allocations of all threads for some milliseconds.
 pub fn trim_heap() {
     svcnet_heap::trim();
-
-    #[cfg(target_env = "gnu")]
-    // SAFETY: malloc_trim(3) is thread-safe and touches only free memory.
-    unsafe {
-        libc::malloc_trim(0);
-    }
 }
 
 /// Drops the resident pages of code and constants. The kernel maps them again from the page cache on access.
+#[deprecated = "this frees no memory: the pages stay in the page cache"]
+#[allow(deprecated, reason = "it takes its own address")]
 pub fn drop_code_pages() {
     let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else {
         return;
@@ -179,6 +167,7 @@ mod tests {
     /// This test itself continues to run. It measures constants, because one fault can map a folio of 2 MiB,
     /// and so the code that takes the measurement can map all other code again.
     #[test]
+    #[expect(deprecated, reason = "released items keep working")]
     fn dropped_pages_are_mapped_again() {
         static CONSTANTS: [u8; 8 << 20] = [1; 8 << 20];
 
