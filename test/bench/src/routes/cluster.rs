@@ -208,9 +208,10 @@ impl Cluster {
 
     /// The share of a core that svcnet uses during the next `window`.
     pub(super) fn cpu_share(&self, window: Duration) -> Result<f64> {
+        let start = Instant::now();
         let before = self.cpu_seconds()?;
         sleep(window);
-        Ok((self.cpu_seconds()? - before) / window.as_secs_f64())
+        Ok((self.cpu_seconds()? - before) / start.elapsed().as_secs_f64())
     }
 
     /// Reads the process's CPU clock, because a change takes less than one tick of `/proc/PID/stat`.

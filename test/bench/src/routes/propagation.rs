@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::Plan;
 use super::cluster::{Cluster, settle};
@@ -10,6 +10,8 @@ use super::objects::{Kind, Layout, Route};
 use super::traffic::Response;
 use crate::stats::{Spread, median, ratios, row};
 
+/// The lowest sample counts, so that a periodic task is not extrapolated to a whole round.
+const IDLE_SAMPLES: usize = 3;
 const IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// A cluster of one size, and its results per route, one for each round.
@@ -40,7 +42,10 @@ pub(super) fn measure(plan: &Plan, kind: Kind, layout: Layout) -> Result<()> {
     // Idle CPU time would move the ratio towards 1. Only the small cluster's is subtracted, so periodic work
     // that grows with the routes still counts.
     settle(&[&few.cluster, &many.cluster])?;
-    let idle_share = few.cluster.cpu_share(IDLE_TIME)?;
+    let mut idle_share = f64::INFINITY;
+    for _ in 0..IDLE_SAMPLES {
+        idle_share = idle_share.min(few.cluster.cpu_share(IDLE_TIME)?);
+    }
 
     for round in 0..plan.runs {
         if round > 0 {
@@ -59,6 +64,10 @@ pub(super) fn measure(plan: &Plan, kind: Kind, layout: Layout) -> Result<()> {
         let idle = idle_share * start.elapsed().as_secs_f64();
         for (side, before) in [&mut few, &mut many].into_iter().zip(cpu_before) {
             let used = side.cluster.cpu_seconds()? - before - idle;
+            ensure!(
+                used > 0.0,
+                "idle CPU time varies by more than the routes cost: raise --added"
+            );
             side.cpu_seconds.push(used / f64::from(plan.added));
         }
     }
