@@ -57,7 +57,9 @@ impl Validator<'_> {
         self.start_validations(&pending);
         let requested = self.request_validations(order, &mut unrequested).await;
         self.cancel_validations(&unrequested);
-        requested?;
+        if let Err(error) = requested {
+            return Err(self.explain(error, order, &pending).await);
+        }
 
         let cause = pending
             .first()
@@ -71,11 +73,15 @@ impl Validator<'_> {
             Ok(_) => Error::new(cause, "the order is invalid"),
             Err(error) => classify(&error, self.https.last_response(), cause),
         };
+        Err(self.explain(error, order, &pending).await)
+    }
 
+    /// Replaces an error by that of a failed validation, if there is one and the CA can be asked.
+    async fn explain(&self, error: Error, order: &mut Order, pending: &[Challenge]) -> Error {
         if matches!(error.cause, Cause::RateLimited | Cause::Unavailable) {
-            return Err(error);
+            return error;
         }
-        Err(self.review(order, &pending).await.unwrap_or(error))
+        self.review(order, pending).await.unwrap_or(error)
     }
 
     async fn pending(&self, order: &mut Order) -> Result<Vec<Challenge>, instant_acme::Error> {
