@@ -546,14 +546,21 @@ async fn an_idle_server_is_small() {
 
     server.get("/openapi/v3/api/v1").await;
 
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|l| l.starts_with("RssAnon:")).unwrap();
-    let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
+    // Read-only anonymous pages are the relocated constants of this test binary.
+    let mut kib = 0;
+    let mut is_writable = false;
+    for line in std::fs::read_to_string("/proc/self/smaps").unwrap().lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["Anonymous:", size, _] if is_writable => kib += size.parse::<u64>().unwrap(),
+            [range, permissions, ..] if !range.ends_with(':') => is_writable = permissions.contains('w'),
+            _ => {}
+        }
+    }
     println!("resident without files: {kib} KiB");
 
     // Resident program text depends on the profile and the page cache. This test only detects gross errors.
     // The benchmark measures the actual size.
-    assert!(kib < 12 << 10, "{kib} KiB");
+    assert!((1..12 << 10).contains(&kib), "{kib} KiB");
 
     server.stop().await;
 }
