@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use svcnet_ingress::explain::{Arrival, Resolution};
 use svcnet_model::ingress_names::{CONTROLLER, ENTRANCE_PREFIX, NAMESPACE};
 use svcnet_model::read::{node, service};
+use svcnet_model::types::ObjectKey;
 
 use crate::args::{SourceArg, TargetArg};
 use crate::check::{Check, Stage};
@@ -135,23 +136,24 @@ fn has_external_client(plan: &Plan) -> bool {
 pub(super) fn arrival(plan: &Plan) -> Arrival<'_> {
     match &plan.facts.service {
         Some(service) => Arrival::Service(service),
-        None => Arrival::Node,
+        None if matches!(plan.trace.end, TraceResult::Path(_)) => Arrival::Node,
+        None => Arrival::Unknown,
     }
 }
 
-/// Whether the connection arrives at an entrance other than the one that the resolution assumes.
+/// Whether the connection arrives at an entrance or a Gateway other than the one that the resolution assumes.
 pub(super) fn is_other_entrance(plan: &Plan, resolution: &Resolution) -> bool {
     let Some(service) = &plan.facts.service else {
-        return resolution.entrance.is_some();
+        return resolution.entry != ObjectKey::new(NAMESPACE, CONTROLLER);
     };
     if *service == resolution.entry.to_string() {
         return false;
     }
 
     match service.split_once('/') {
-        Some((NAMESPACE, CONTROLLER)) => resolution.entrance.is_some(),
-        Some((NAMESPACE, name)) => name.starts_with(ENTRANCE_PREFIX),
-        _ => false,
+        Some((NAMESPACE, CONTROLLER)) => true,
+        Some((NAMESPACE, name)) if name.starts_with(ENTRANCE_PREFIX) => true,
+        _ => plan.facts.is_gateway_listener,
     }
 }
 
@@ -210,7 +212,123 @@ fn assumed_entry(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use k8s_openapi::api::core::v1::Service;
+    use serde_json::{from_value, json};
+    use svcnet_ingress::report::Objects;
+    use svcnet_ingress::view::{self, gateway};
+    use svcnet_model::forwarded_port::APP_PROTOCOL;
+    use svcnet_model::ingress_names::LABEL_GATEWAY;
+
     use super::*;
+
+    const AT_GATEWAY: Arrival<'_> = Arrival::Service("c/svcnet-gateway-o");
+    const AT_INGRESS: Arrival<'_> = Arrival::Service("ingress-nginx/ingress-nginx-controller");
+
+    fn gateway_service() -> Service {
+        from_value(json!({
+            "metadata": {"namespace": "c", "name": "svcnet-gateway-o", "labels": {LABEL_GATEWAY: "o"}},
+            "spec": {
+                "type": "LoadBalancer",
+                "clusterIP": "10.96.0.5",
+                "clusterIPs": ["10.96.0.5"],
+                "ports": [
+                    {"name": "http", "port": 80, "targetPort": 11000},
+                    {"name": "tcp", "port": 81, "appProtocol": APP_PROTOCOL},
+                ],
+            },
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.245"}]}},
+        }))
+        .unwrap()
+    }
+
+    /// Resolves a URL against the Ingress a/up for up.test, and the Gateway c/o with a route for `route_host`.
+    fn resolve(route_host: Option<&str>, arrival: Arrival<'_>, url: &str) -> Resolution {
+        let mut objects = Objects::default();
+        let class = json!({"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}});
+        objects.add_class(&from_value(class).unwrap());
+
+        let backend = json!({"service": {"name": "a1", "port": {"number": 80}}});
+        let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
+        let ingress = json!({
+            "metadata": {"namespace": "a", "name": "up"},
+            "spec": {"ingressClassName": "nginx", "rules": [{"host": "up.test", "http": {"paths": paths}}]},
+        });
+        objects.add_ingress(&from_value(ingress).unwrap());
+
+        let service = gateway_service();
+        let key = ObjectKey::of(&service.metadata);
+        objects.view.services.set(key, Some(view::Service::of(&service)));
+
+        for resource in gateway::View::resources() {
+            let object = match resource.kind {
+                "GatewayClass" => json!({
+                    "metadata": {"name": "svcnet"},
+                    "spec": {"controllerName": svcnet_model::gateway::CONTROLLER},
+                }),
+                "Gateway" => json!({
+                    "metadata": {"namespace": "c", "name": "o"},
+                    "spec": {
+                        "gatewayClassName": "svcnet",
+                        "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+                    },
+                }),
+                "HTTPRoute" if route_host.is_some() => json!({
+                    "metadata": {"namespace": "c", "name": "r"},
+                    "spec": {
+                        "parentRefs": [{"name": "o"}],
+                        "hostnames": [route_host],
+                        "rules": [{"backendRefs": [{"name": "b1", "port": 80}]}],
+                    },
+                }),
+                _ => continue,
+            };
+            objects.view.gateway.add(resource, &from_value(object).unwrap());
+        }
+
+        objects.resolve_at(arrival, url, None, &|_| None).unwrap()
+    }
+
+    #[test]
+    fn each_address_serves_only_its_own_routes() {
+        for (route_host, arrival, url, expected) in [
+            ("up.test", AT_GATEWAY, "http://up.test/", Some("c/r")),
+            ("up.test", AT_GATEWAY, "http://up.test:30080/", Some("c/r")),
+            ("up.test", AT_INGRESS, "http://up.test/", Some("a/up")),
+            ("own.test", Arrival::Unknown, "http://own.test/", Some("c/r")),
+            ("own.test", AT_INGRESS, "http://own.test/", None),
+            ("own.test", Arrival::Node, "http://own.test/", None),
+        ] {
+            let resolution = resolve(Some(route_host), arrival, url);
+            let route = resolution.route.map(|(key, ..)| key.to_string());
+            assert_eq!(route.as_deref(), expected, "{url} at {arrival:?}");
+        }
+    }
+
+    #[test]
+    fn a_gateway_without_routes_responds_404_for_the_host_of_an_ingress() {
+        let steps = resolve(None, AT_GATEWAY, "http://up.test/").explanation.steps;
+
+        assert_eq!(steps[0], "the Gateway at this address has no route for up.test/");
+        assert!(steps[1].starts_with("responds 404"), "{steps:?}");
+    }
+
+    #[test]
+    fn only_a_forwarded_port_of_a_gateway_bypasses_the_ingress() {
+        let cluster = Cluster {
+            nodes: vec![from_value(json!({"metadata": {"name": "n1"}})).unwrap()],
+            services: vec![Arc::new(gateway_service())],
+            announcers: [("c/svcnet-gateway-o".to_string(), "n1".to_string())].into(),
+            ..Cluster::default()
+        };
+        let assumed = resolve(Some("up.test"), Arrival::Unknown, "http://up.test/");
+
+        for (port, expected) in [(80, false), (81, true)] {
+            let plan = crate::trace::plan(&cluster, &SourceArg::Outside, &target("192.0.2.245", port));
+            assert_eq!(bypasses_ingress(&plan, &assumed), expected, "port {port}");
+        }
+    }
 
     fn is_suspected(address: IpAddr, is_external: bool, published: &[IpAddr]) -> Option<bool> {
         name_conflict("shop.local", address, is_external, published).map(|reason| reason.is_suspected())

@@ -2,10 +2,12 @@
 
 use svcnet_model::ingress_names::entrance_service;
 
+use super::{entry_point, serves};
 use crate::desired::Desired;
+use crate::gateway::EntryPoint;
 use crate::routing::request::Request;
 use crate::routing::table::Table;
-use crate::view::View;
+use crate::view::{Service, View};
 
 /// Where a client's connection arrives.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +40,62 @@ pub(super) fn select(
                 .cloned()
         }
     }
+}
+
+/// The entry point of a request. A Gateway's own address serves only its routes, and no other address does.
+pub(super) fn entry_point_at(
+    view: &View,
+    table: &Table,
+    request: &Request<'_>,
+    port: Option<u16>,
+    arrival: Arrival<'_>,
+) -> EntryPoint {
+    let assumed = entry_point(table, request, port);
+    let number = i64::from(port.unwrap_or(request.scheme.port()));
+    let mut gateways = view
+        .services
+        .iter()
+        .filter(|(_, service)| service.gateway.is_some());
+
+    match arrival {
+        Arrival::Unknown => assumed,
+        Arrival::Node => {
+            let has_own_address = gateways.any(|(_, service)| {
+                !service.external.is_empty()
+                    && service.target(number).map(EntryPoint::Gateway) == Some(assumed)
+            });
+            if has_own_address {
+                EntryPoint::Ingress
+            } else {
+                assumed
+            }
+        }
+        Arrival::Service(name) => match gateways.find(|(key, _)| key.to_string() == name) {
+            Some((_, service)) => listener(table, request, service, number).unwrap_or(assumed),
+            None => EntryPoint::Ingress,
+        },
+    }
+}
+
+/// The entry point behind a port of a Gateway's Service.
+fn listener(table: &Table, request: &Request<'_>, service: &Service, number: i64) -> Option<EntryPoint> {
+    if let Some(target) = service.target(number) {
+        return Some(EntryPoint::Gateway(target));
+    }
+
+    // The view has no node ports, so any listener with the request's scheme may be behind this one.
+    service
+        .ports
+        .iter()
+        .filter_map(|port| service.target(port.number.into()))
+        .filter(|target| {
+            table
+                .ports
+                .get(target)
+                .is_some_and(|port| port.scheme() == request.scheme)
+        })
+        .map(EntryPoint::Gateway)
+        .min_by_key(|entry_point| !serves(table, request, *entry_point))
 }
 
 /// The entrance that matches a host most specifically. The default one wins a tie.

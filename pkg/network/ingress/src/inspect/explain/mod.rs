@@ -156,7 +156,7 @@ fn resolve(
     }
 
     let request = Request {
-        entrance: entry_point(&desired.table, &request, uri.port_u16()),
+        entrance: entrance::entry_point_at(view, &desired.table, &request, uri.port_u16(), arrival),
         ..request
     };
 
@@ -514,6 +514,15 @@ fn unserved_class(view: &View, class: &ClassName) -> String {
 fn describe_no_match(view: &View, table: &Table, request: &Request<'_>, answer: &Answer) -> String {
     let host = request.host_name();
     match &answer.reason {
+        Reason::UnknownHost if request.entrance != EntryPoint::Ingress => {
+            gateway::status::unattached_reason(view, &host).unwrap_or_else(|| {
+                format!(
+                    "the Gateway at this address has no route for {host}{}",
+                    request.path()
+                )
+            })
+        }
+
         Reason::UnknownHost => {
             let other = view
                 .ingresses
