@@ -125,6 +125,8 @@ impl Validator<'_> {
     /// domain of `--acme-wildcard`. They are deactivated (RFC 8555, section 7.5.2), so that the next order
     /// gets new challenges.
     async fn reject_reused(&self, order: &mut Order) -> Result<(), Error> {
+        retry_bad_nonce!(fetch_authorizations(order)).map_err(|error| self.classify(&error))?;
+
         let mut reused = Vec::new();
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -269,6 +271,9 @@ impl Validator<'_> {
     /// Takes back the validations that have succeeded, and returns the reason of the first failed one. The
     /// order itself often lacks it.
     async fn review(&self, order: &mut Order, pending: &[Challenge]) -> Option<Error> {
+        // After an error, the authorizations before it still count.
+        _ = retry_bad_nonce!(fetch_authorizations(order));
+
         let mut first = None;
         let mut authorizations = order.authorizations();
         while let Some(Ok(mut authorization)) = authorizations.next().await {
@@ -329,4 +334,14 @@ impl Validator<'_> {
     fn classify(&self, error: &instant_acme::Error) -> Error {
         classify(error, self.https.last_response(), Cause::Other)
     }
+}
+
+/// Fetches the authorizations that `order` has not cached. Polling an order clears that cache, and its
+/// iterator cannot repeat a request whose nonce was rejected.
+async fn fetch_authorizations(order: &mut Order) -> Result<(), instant_acme::Error> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        authorization?;
+    }
+    Ok(())
 }

@@ -52,6 +52,17 @@ fn issue(home: &mut Home, name: &str) -> String {
 }
 
 #[test]
+fn every_request_is_repeated_after_three_rejected_nonces() {
+    let mut home = start(Home::new());
+    home.router.run("touch /run/ca/nonces");
+    issue(&mut home, "shop");
+    assert_eq!(home.count(REQUESTS, "/order-plz"), 4);
+
+    home.request("default", "wrong", &entries(1, "shop.wrong.test"));
+    home.await_status("the CA could not validate shop.wrong.test");
+}
+
+#[test]
 fn slow_failed_validations_are_limited_per_host_and_block_no_other_order() {
     let mut home = start(Home::new());
     home.node.run("kubectl create namespace red");

@@ -7,6 +7,7 @@ change its behavior:
 
     limit        each new order gets 429, with a Retry-After of an hour
     deactivated  requests of the account whose URL is in the file get 403
+    nonces       three of every four POST requests to a path get badNonce
     revoked      the next certificate that is asked about has a renewal window in the past
 """
 
@@ -14,11 +15,13 @@ import base64
 import json
 import ssl
 import sys
+from collections import Counter
 from http.client import HTTPSConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 FILES = Path("/run/ca")
+POSTS = Counter()
 PEBBLE = ssl.create_default_context()
 PEBBLE.check_hostname = False
 PEBBLE.verify_mode = ssl.CERT_NONE
@@ -40,6 +43,8 @@ class Handler(BaseHTTPRequestHandler):
         deactivated = FILES / "deactivated"
         if self.path.startswith("/renewal-info/"):
             self.renewal_info()
+        elif self.rejects_nonce():
+            self.problem(400, "badNonce", "the nonce has expired", [])
         elif self.path == "/order-plz" and (FILES / "limit").exists():
             self.problem(429, "rateLimited", "too many new orders from this account", [("Retry-After", "3600")])
         elif deactivated.exists() and account == deactivated.read_text().strip():
@@ -48,6 +53,12 @@ class Handler(BaseHTTPRequestHandler):
             self.forward(body, payload)
 
     do_GET = do_HEAD = do_POST = serve
+
+    def rejects_nonce(self):
+        if self.command != "POST" or not (FILES / "nonces").exists():
+            return False
+        POSTS[self.path] += 1
+        return POSTS[self.path] % 4 != 0
 
     def forward(self, body, payload):
         # Pebble builds its URLs from the Host header, so they lead back here.
