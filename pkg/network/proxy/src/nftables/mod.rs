@@ -107,7 +107,7 @@ impl Nftables {
                 ..Networks::default()
             },
             state: State::default(),
-            sweep: Sweep::default(),
+            sweep: Sweep::open()?,
             stale_pending: StaleConnections::default(),
             stale_due: StaleConnections::default(),
             missed_change: false,

@@ -3,11 +3,12 @@
 //! while the proxy applies changes.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
 use svcnet_netlink::nft::{Error, Socket};
+use svcnet_sync::Mutex;
 
 use super::desired::elements;
 use super::elements::{ElementKey, Value};
@@ -16,15 +17,23 @@ use super::layout;
 use super::plan::State;
 use crate::model::FrontendKey;
 
-#[derive(Default)]
 pub(super) struct Sweep {
     due: Vec<Unverified>,
     running: Option<JoinHandle<Result<Vec<ElementKey>, Error>>>,
-    /// The thread exits when this is dropped: the keeper cannot be forked while it runs.
-    alive: Arc<()>,
+    /// The thread exits when it holds the last reference: the keeper cannot be forked while it runs.
+    socket: Arc<Mutex<Socket>>,
 }
 
 impl Sweep {
+    /// Opens the socket for all dumps, in the caller's network namespace.
+    pub(super) fn open() -> Result<Self, Error> {
+        Ok(Self {
+            due: Vec::new(),
+            running: None,
+            socket: Arc::new(Mutex::new(Socket::open()?)),
+        })
+    }
+
     /// Replaces the maps that wait for their dump.
     pub(super) fn schedule(&mut self, maps: Vec<Unverified>) {
         self.due = maps;
@@ -51,10 +60,10 @@ impl Sweep {
             && let Some(map) = self.due.pop()
         {
             let thread = std::thread::Builder::new().name("proxy-sweep".into());
-            let owner = Arc::downgrade(&self.alive);
+            let socket = Arc::clone(&self.socket);
             self.running = Some(
                 thread
-                    .spawn(move || unexpected_keys(map, &owner))
+                    .spawn(move || unexpected_keys(map, &socket))
                     .map_err(Error::Open)?,
             );
         }
@@ -64,7 +73,7 @@ impl Sweep {
 
 /// The keys that were not looked up. A concurrent deletion can make the dump skip one. That orphan stays
 /// until the next sweep, or until a frontend needs its key.
-fn unexpected_keys(map: Unverified, owner: &Weak<()>) -> Result<Vec<ElementKey>, Error> {
+fn unexpected_keys(map: Unverified, socket: &Arc<Mutex<Socket>>) -> Result<Vec<ElementKey>, Error> {
     let Unverified {
         family,
         set,
@@ -73,20 +82,15 @@ fn unexpected_keys(map: Unverified, owner: &Weak<()>) -> Result<Vec<ElementKey>,
     keys.sort_unstable();
 
     let mut unexpected = HashSet::new();
-    let result = set.read(
-        &mut Socket::open()?,
-        family,
-        &layout::table(family),
-        |key, _, _| {
-            if owner.strong_count() == 0 {
-                // A dump has no other early exit. Unlike a panic, this does not run the panic hook.
-                std::panic::resume_unwind(Box::new(()));
-            }
-            if keys.binary_search(&key).is_err() {
-                unexpected.insert(key);
-            }
-        },
-    );
+    let result = set.read(&mut socket.lock(), family, &layout::table(family), |key, _, _| {
+        if Arc::strong_count(socket) == 1 {
+            // A dump has no other early exit. Unlike a panic, this does not run the panic hook.
+            std::panic::resume_unwind(Box::new(()));
+        }
+        if keys.binary_search(&key).is_err() {
+            unexpected.insert(key);
+        }
+    });
 
     match result {
         // ENOENT means that the table was replaced, which removes its orphans too.
