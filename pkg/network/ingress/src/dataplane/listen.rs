@@ -1,6 +1,7 @@
 //! Listeners for HTTP and HTTPS, and the connections that they accept.
 
 mod http2;
+mod request_body;
 mod write_batch;
 
 use std::io;

@@ -82,6 +82,22 @@ fn generated_responses_over_http2_have_no_forbidden_content() {
     });
 }
 
+#[test]
+fn an_http2_client_gets_an_early_response_while_it_uploads() {
+    world(|w| {
+        w.serve(&[("proxy-body-size", "1m")]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(5_000_000).unwrap();
+        let data = format!("@{}", file.path().display());
+
+        for (url, status) in [("https://w.test/", 413), ("https://unknown.test/", 404)] {
+            let response = w.curl(&["--http2", "-i", "--data-binary", &data, url]);
+            assert!(response.starts_with(&format!("HTTP/2 {status}")), "{response}");
+            assert!(!response.contains("curl:"), "{response}");
+        }
+    });
+}
+
 fn certificate_subject(w: &World) -> String {
     let output = w.curl(&["-v", "https://w.test/", "-o", "/dev/null"]);
     output

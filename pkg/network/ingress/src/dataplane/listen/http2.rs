@@ -11,8 +11,9 @@ use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 
+use super::request_body;
 use super::write_batch::WriteBatch;
-use crate::dataplane::body::{Body, Source};
+use crate::dataplane::body::Body;
 use crate::dataplane::exchange::Http1Details;
 use crate::dataplane::head::Connection;
 use crate::dataplane::http1::{self, HEAD_MAX};
@@ -42,7 +43,11 @@ impl Worker {
             Box::pin(async move {
                 let is_head = request.method() == Method::HEAD;
                 let mut response = worker
-                    .respond(&connection, request.map(Source::Http2), Http1Details::default())
+                    .respond(
+                        &connection,
+                        request.map(request_body::source),
+                        Http1Details::default(),
+                    )
                     .await;
                 remove_forbidden_content(&mut response, is_head);
                 Ok::<_, Infallible>(response)
