@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use nix::poll::{PollFd, PollFlags, ppoll};
+use nix::sys::prctl::set_timerslack;
 use nix::sys::time::TimeSpec;
 
 use super::{PerProxy, Plan, Proxy, REQUEST, RESPONSE_TIMEOUT, alternate, print, read_response, request};
@@ -38,6 +39,8 @@ pub(super) fn compare(plan: &Plan, proxies: &PerProxy<Proxy>, rate: f64) -> Resu
         }
     }
 
+    // The default of 50 us would delay requests, and add the same time to every proxy. Zero restores it.
+    set_timerslack(1)?;
     let mut rounds = vec![PerProxy::<Times>::default(); plan.runs];
     for round in &mut rounds {
         for index in alternate(2 * plan.seconds * BATCHES_PER_SECOND) {
@@ -46,6 +49,7 @@ pub(super) fn compare(plan: &Plan, proxies: &PerProxy<Proxy>, rate: f64) -> Resu
             round[index].all.extend(batch);
         }
     }
+    set_timerslack(0)?;
 
     let title = format!("median response time in us at {rate:.0} requests per second");
     print(&rounds, |times| median(&times.all), &title, 0);

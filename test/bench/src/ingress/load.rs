@@ -129,9 +129,12 @@ fn wrk(url: &str, load: Load, clients: Clients<'_>) -> Result<Run> {
         .output()
         .context("wrk does not start (Debian: wrk)")?;
     let report = String::from_utf8_lossy(&output.stdout);
-    ensure!(!report.contains("Non-2xx"), "{url} fails: {report}");
-
     let requests = number_before(&report, " requests in ")?;
+    // wrk can count the requested close of a TLS connection as a read error.
+    let has_socket_errors = report.contains("Socket errors") && !matches!(load, Load::Handshakes);
+    let is_served = requests > 0.0 && !has_socket_errors && !report.contains("Non-2xx");
+    ensure!(is_served, "{url} fails: {report}");
+
     let rate = number_before(&report, "\nTransfer/sec")?;
     Ok(Run {
         requests,
@@ -156,11 +159,13 @@ fn h2load(url: &str, clients: Clients<'_>) -> Result<Run> {
         .context("h2load does not start (Debian: nghttp2-client)")?;
 
     let report = String::from_utf8_lossy(&output.stdout);
-    let is_served = report.contains("protocol: h2") && report.contains(" 0 3xx, 0 4xx, 0 5xx");
+    let requests = number_before(&report, " succeeded")?;
+    let expected = ["protocol: h2", " 0 failed, 0 errored", " 0 3xx, 0 4xx, 0 5xx"];
+    let is_served = requests > 0.0 && expected.iter().all(|part| report.contains(part));
     ensure!(is_served, "{url} fails: {report}");
 
     Ok(Run {
-        requests: number_before(&report, " succeeded")?,
+        requests,
         seconds: 1.0,
         cpu_seconds: 0.0,
     })

@@ -91,6 +91,8 @@ struct Proxy {
 type PerProxy<T> = [T; 3];
 
 pub(crate) fn measure(plan: &Plan) -> Result<()> {
+    // Raises the limit on open files, which the idle connections would exceed.
+    svcnet_runtime::connections::files_max();
     let netns = OwnedNetNs::unique("svcnet-bench-ingress")?;
     netns.run(|| measure_in_namespace(plan))?
 }
