@@ -128,7 +128,7 @@ jobs:
   release-files:
     needs: plan
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 180
+    timeout-minutes: 300
     strategy:
       fail-fast: false
       matrix:
