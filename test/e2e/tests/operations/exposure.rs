@@ -45,11 +45,11 @@ spec:
 struct Socket {
     protocol: String,
     port: u16,
-    /// As written in `docs/exposure.md`.
+    /// As written in `docs/firewalls.md`.
     address: String,
 }
 
-/// A row of the first table in `docs/exposure.md`.
+/// A row of the first table in `docs/firewalls.md`.
 struct Row {
     protocols: Vec<String>,
     ports: RangeInclusive<u16>,
@@ -126,7 +126,7 @@ impl Differences {
 }
 
 fn documented_rows() -> Vec<Row> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/exposure.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/firewalls.md");
     let page = fs::read_to_string(page).unwrap();
     let rows = page.lines().skip_while(|line| !line.starts_with("|---"));
     let rows = rows.skip(1).take_while(|line| line.starts_with('|'));
@@ -155,7 +155,7 @@ fn every_listening_socket_is_documented_and_what_a_node_remembers_is_private() {
     let rows = documented_rows();
     let mut last_reported = None;
     // Some sockets are open only briefly, and the Service's health check opens last.
-    wait_until("docs/exposure.md has a row for each socket, and no other", || {
+    wait_until("docs/firewalls.md has a row for each socket, and no other", || {
         let mut sockets = listening_sockets(&lab, "n1", "172.30.0.11");
         sockets.extend(listening_sockets(&lab, "n2", "172.30.0.12"));
 

@@ -33,7 +33,7 @@ impl Agent<'_> {
         start_arbiter(process, ctx, self.cluster, config)
     }
 
-    /// The listeners in docs/exposure.md, except those of the ingress, which claims them itself.
+    /// The listeners in docs/firewalls.md, except those of the ingress, which claims them itself.
     fn listeners(&self) -> Vec<Claim> {
         let flags = self.flags;
         let mut claims = Vec::new();
