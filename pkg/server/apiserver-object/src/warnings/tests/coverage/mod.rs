@@ -143,21 +143,9 @@ fn every_warning_is_about_a_served_field() {
     }
 }
 
-/// `docs/differences.md` has the numbers, and every field without effect.
 #[test]
 fn the_documentation_lists_fields_without_effect() {
-    let total = fields().len();
-    let for_clients = fields_of(&Consumer::Clients).len();
-    let dropped = fields_of(&Consumer::Dropped).len();
-    let ignored = fields_of(&Consumer::Warning).len();
-    let implemented = total - for_clients - dropped - ignored;
-
-    let mut text = format!(
-        "The API has {total} fields. svcnet acts on {implemented}, stores {for_clients} for clients, \
-         drops {dropped}, and warns about {ignored}.\n\n\
-         | Kind | Fields | Warning |\n\
-         |---|---|---|\n"
-    );
+    let mut text = String::from("| Kind | Fields | Warning |\n|---|---|---|\n");
     for rows in ROWS.chunk_by(|a, b| a.kind == b.kind && a.message() == b.message()) {
         if let Some(warning) = rows[0].message() {
             let paths: Vec<String> = rows.iter().map(|row| format!("`{}`", row.path)).collect();
