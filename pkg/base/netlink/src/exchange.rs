@@ -2,6 +2,8 @@
 
 use std::io;
 use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_ACK_TLVS, NLM_F_CAPPED, NLM_F_DUMP_INTR, NLMSG_DONE, NLMSG_ERROR};
@@ -62,6 +64,8 @@ pub(crate) struct Exchange {
     sequence: u32,
     send_buffer: usize,
     buffer: Vec<u8>,
+    /// Once set, no more responses are received.
+    pub(crate) cancelled: Option<Arc<AtomicBool>>,
 }
 
 impl Exchange {
@@ -83,6 +87,7 @@ impl Exchange {
             sequence: 0,
             send_buffer: 0,
             buffer: Vec::new(),
+            cancelled: None,
         })
     }
 
@@ -192,6 +197,12 @@ impl Exchange {
     }
 
     fn receive(&mut self) -> Result<(), Failure> {
+        if let Some(cancelled) = &self.cancelled
+            && cancelled.load(Ordering::Relaxed)
+        {
+            return Err(Failure::Receive(Errno::ECANCELED.into()));
+        }
+
         loop {
             match self.receive_with(0) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

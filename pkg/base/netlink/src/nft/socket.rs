@@ -4,6 +4,8 @@ use std::cell::RefCell;
 use std::fmt;
 use std::io;
 use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_DUMP, NLMSG_ERROR};
@@ -100,6 +102,14 @@ impl Socket {
     pub fn open() -> Result<Self, Error> {
         let exchange = Exchange::open(NETLINK_NETFILTER).map_err(Error::Open)?;
         Ok(Self { exchange })
+    }
+
+    /// Opens a socket for long dumps. Setting `cancelled` ends the current dump with [`Error::Receive`], and
+    /// makes the socket unusable.
+    pub fn open_cancellable(cancelled: Arc<AtomicBool>) -> Result<Self, Error> {
+        let mut socket = Self::open()?;
+        socket.exchange.cancelled = Some(cancelled);
+        Ok(socket)
     }
 
     /// The port that identifies this socket in notifications.

@@ -290,6 +290,43 @@ fn elements_are_replaced_in_one_batch_and_read_back() {
 }
 
 #[test]
+fn a_cancelled_dump_ends_early() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    // Enough for several parts of 32 KiB.
+    const PORTS: u16 = 5000;
+    let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
+    let cancelled = Arc::new(AtomicBool::new(false));
+    let mut socket = ns
+        .run(|| Socket::open_cancellable(cancelled.clone()).unwrap())
+        .unwrap();
+    let ruleset = load_balancer(Family::Ip);
+    let table = ruleset.table().clone();
+    socket.ensure(&ruleset).unwrap();
+
+    let mut batch = Batch::new();
+    for port in 1..=PORTS {
+        let key = Concat::new().ip("10.96.0.1".parse().unwrap()).proto(6).port(port);
+        batch.add_element(
+            &table,
+            "svc",
+            &Element::value(key.as_bytes(), &2u32.to_ne_bytes()),
+        );
+    }
+    socket.commit(batch).unwrap();
+
+    let mut count = 0;
+    let cancel = |_: svcnet_netlink::nft::ObservedElement<'_>| {
+        count += 1;
+        cancelled.store(true, Ordering::Relaxed);
+    };
+    let error = socket.elements(&table, "svc", || {}, cancel).unwrap_err();
+    assert!(error.to_string().contains("canceled"), "{error}");
+    assert!((1..PORTS).contains(&count), "{count}");
+}
+
+#[test]
 fn a_refused_batch_changes_nothing_and_names_the_cause() {
     let ns = OwnedNetNs::unique("svcnet-nft").unwrap();
     let mut socket = ns.run(|| Socket::open().unwrap()).unwrap();

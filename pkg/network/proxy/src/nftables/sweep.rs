@@ -4,6 +4,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use nix::errno::Errno;
@@ -20,17 +21,27 @@ use crate::model::FrontendKey;
 pub(super) struct Sweep {
     due: Vec<Unverified>,
     running: Option<JoinHandle<Result<Vec<ElementKey>, Error>>>,
-    /// The thread exits when it holds the last reference: the keeper cannot be forked while it runs.
     socket: Arc<Mutex<Socket>>,
+    cancelled: Arc<AtomicBool>,
+}
+
+impl Drop for Sweep {
+    fn drop(&mut self) {
+        // The keeper cannot be forked while the thread runs.
+        self.cancelled.store(true, Ordering::Relaxed);
+    }
 }
 
 impl Sweep {
     /// Opens the socket for all dumps, in the caller's network namespace.
     pub(super) fn open() -> Result<Self, Error> {
+        let cancelled = Arc::default();
+        let socket = Socket::open_cancellable(Arc::clone(&cancelled))?;
         Ok(Self {
             due: Vec::new(),
             running: None,
-            socket: Arc::new(Mutex::new(Socket::open()?)),
+            socket: Arc::new(Mutex::new(socket)),
+            cancelled,
         })
     }
 
@@ -63,7 +74,7 @@ impl Sweep {
             let socket = Arc::clone(&self.socket);
             self.running = Some(
                 thread
-                    .spawn(move || unexpected_keys(map, &socket))
+                    .spawn(move || unexpected_keys(map, &mut socket.lock()))
                     .map_err(Error::Open)?,
             );
         }
@@ -73,7 +84,7 @@ impl Sweep {
 
 /// The keys that were not looked up. A concurrent deletion can make the dump skip one. That orphan stays
 /// until the next sweep, or until a frontend needs its key.
-fn unexpected_keys(map: Unverified, socket: &Arc<Mutex<Socket>>) -> Result<Vec<ElementKey>, Error> {
+fn unexpected_keys(map: Unverified, socket: &mut Socket) -> Result<Vec<ElementKey>, Error> {
     let Unverified {
         family,
         set,
@@ -82,11 +93,7 @@ fn unexpected_keys(map: Unverified, socket: &Arc<Mutex<Socket>>) -> Result<Vec<E
     keys.sort_unstable();
 
     let mut unexpected = HashSet::new();
-    let result = set.read(&mut socket.lock(), family, &layout::table(family), |key, _, _| {
-        if Arc::strong_count(socket) == 1 {
-            // A dump has no other early exit. Unlike a panic, this does not run the panic hook.
-            std::panic::resume_unwind(Box::new(()));
-        }
+    let result = set.read(socket, family, &layout::table(family), |key, _, _| {
         if keys.binary_search(&key).is_err() {
             unexpected.insert(key);
         }
