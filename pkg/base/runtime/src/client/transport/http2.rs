@@ -193,7 +193,7 @@ impl Connection {
                 None => return Ok(None),
                 Some(1..) => return Ok(Some(connection)),
                 Some(0) if connection.opened_at.elapsed() > HANDSHAKE_TIMEOUT => {
-                    return Err("the server allows no HTTP/2 streams".into());
+                    return Err("timed out waiting for HTTP/2 settings that allow a request".into());
                 }
                 Some(0) => sleep(SETTINGS_POLL_INTERVAL).await,
             }
