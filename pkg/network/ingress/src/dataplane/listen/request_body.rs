@@ -60,3 +60,31 @@ async fn drain(mut body: Source) {
     let reading = async { while let Some(Ok(_)) = body.frame().await {} };
     _ = tokio::time::timeout(DRAIN_TIMEOUT, reading).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::SinkExt as _;
+    use http_body_util::StreamBody;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_body_that_never_ends_is_read_and_then_dropped() {
+        let (mut client, frames) = futures::channel::mpsc::channel::<io::Result<Frame<Bytes>>>(0);
+        drop(DrainOnDrop(Source::Other(StreamBody::new(frames).boxed_unsync())));
+
+        let mut sent = 0;
+        let sending = async {
+            while client
+                .send(Ok(Frame::data(Bytes::from_static(b"x"))))
+                .await
+                .is_ok()
+            {
+                sent += 1;
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(30 * DRAIN_TIMEOUT, sending).await.unwrap();
+        assert!(sent > 0);
+    }
+}
