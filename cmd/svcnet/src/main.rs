@@ -84,7 +84,8 @@ fn report_error(error: &anyhow::Error) -> ExitCode {
 }
 
 fn parse(args: &[OsString]) -> anyhow::Result<(cli::Cli, SettingSources)> {
-    let (matches, sources) = settings::load(args, cli::command())?;
+    let command = cli::short_help::apply(cli::command(), args);
+    let (matches, sources) = settings::load(args, command)?;
     Ok((cli::Cli::from_arg_matches(&matches)?, sources))
 }
 

@@ -119,12 +119,12 @@ Try it on this machine, without installing it or changing the host's network:
 
 ";
 
-const FOOTER: &str = "\
+pub(super) const INSTALL_EXAMPLE: &str = "\
 Create a cluster on real hosts:
-  svcnet server
-  svcnet agent --server https://SERVER:6443 --token-file FILE
+  svcnet install server --with-kubelet
+  svcnet token create --role join --node n2   # prints the command to run on n2";
 
-Run `svcnet COMMAND --help` for the flags of a command.";
+const FOOTER: &str = "Run `svcnet COMMAND -h` for its common flags, or `--help` for all of them.";
 
 const SETTINGS_NOTE: &str = "\
 Each setting can also be given in the environment (--data-dir is
@@ -133,7 +133,7 @@ Flags override the environment, which overrides the file.";
 
 pub(super) fn format(root: Command) -> Command {
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{FOOTER}\n",
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{INSTALL_EXAMPLE}\n\n{FOOTER}\n",
         overview(&root)
     );
     // Every command accepts this flag, but only the overview lists it.
@@ -157,8 +157,7 @@ fn overview(root: &Command) -> String {
     for Group { heading, commands } in GROUPS {
         text += &format!("{heading}:\n");
         for (name, summary) in *commands {
-            let command = name.split(' ').next().and_then(|name| root.find_subcommand(name));
-            if command.is_some_and(|command| !command.is_hide_set()) {
+            if is_in_build(root, name) {
                 text += &format!("  {name:<16}{summary}\n");
             } else if !name.contains(' ') {
                 missing.push(*name);
@@ -172,6 +171,22 @@ fn overview(root: &Command) -> String {
     } else {
         format!("{text}Only in the full build: {}\n\n", missing.join(", "))
     }
+}
+
+/// Lists those of the named commands that this build has, without headings.
+pub(super) fn list_commands(root: &Command, names: &[&str]) -> String {
+    let mut text = String::new();
+    for (name, summary) in GROUPS.iter().flat_map(|group| group.commands) {
+        if names.contains(name) && is_in_build(root, name) {
+            text += &format!("  {name:<12}{summary}\n");
+        }
+    }
+    text
+}
+
+fn is_in_build(root: &Command, name: &str) -> bool {
+    let command = name.split(' ').next().and_then(|name| root.find_subcommand(name));
+    command.is_some_and(|command| !command.is_hide_set())
 }
 
 /// Hides flags that a command accepts but that rarely or never affect it.

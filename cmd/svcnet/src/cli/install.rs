@@ -218,6 +218,12 @@ pub(crate) fn install() -> anyhow::Result<()> {
 /// Parses the arguments after `install` again, with the installer's flags first. clap treats everything after
 /// the first unknown flag as trailing arguments.
 fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> {
+    if let Some(flag) = words.iter().find(|word| *word == "-h" || *word == "--help") {
+        // clap returns the help as an error.
+        let args = ["svcnet".into(), "install".into(), flag.clone()];
+        super::short_help::apply(super::command(), &args).try_get_matches_from(&args)?;
+    }
+
     let command = InstallArgs::augment_args(clap::Command::new("svcnet install")).args_override_self(true);
     let mut argv = vec![OsString::from("svcnet install")];
     let mut role_args = Vec::new();
@@ -227,7 +233,7 @@ fn parse_in_any_order(words: Vec<OsString>) -> Result<InstallArgs, clap::Error> 
         let text = word.to_string_lossy();
         let name = text.strip_prefix("--").and_then(|flag| flag.split('=').next());
         let flag = name.and_then(|name| command.get_arguments().find(|arg| arg.get_long() == Some(name)));
-        if flag.is_none() && name != Some("help") {
+        if flag.is_none() {
             role_args.push(word);
             continue;
         }
@@ -347,6 +353,17 @@ mod tests {
         assert_eq!(args.sources.bundle, Some("b.tar.gz".into()));
         assert_eq!(take_config(&mut args.flags), Some("/c".into()));
         assert_eq!(args.flags, ["--disable", "dns", "--node-name=n"]);
+    }
+
+    #[test]
+    fn help_is_not_a_flag_of_the_role() {
+        for (flag, is_complete) in [("-h", false), ("--help", true)] {
+            let words = ["server", "--disable", "dns", flag].map(OsString::from);
+            let help = parse_in_any_order(words.into()).unwrap_err().to_string();
+
+            assert!(help.contains("--with-kubelet"), "{help}");
+            assert_eq!(help.contains("--bin-dir"), is_complete, "{help}");
+        }
     }
 
     #[test]

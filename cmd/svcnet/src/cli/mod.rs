@@ -38,6 +38,7 @@ mod proxy_inspect;
 mod publisher;
 mod server;
 mod shared_settings;
+pub(crate) mod short_help;
 mod single_role;
 mod snapshots;
 mod start_check;
