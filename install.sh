@@ -2,7 +2,7 @@
 # Obtains the svcnet binary, which then installs, upgrades or removes itself.
 #
 #   ./install.sh server [FLAGS]    install svcnet and run `svcnet server` as a service, with these flags
-#                                  With --cluster-init, further servers can join it; `svcnet token create --role server` says how
+#                                  With --cluster-init, additional servers can join it; `svcnet token create --role server` says how
 #   ./install.sh agent [FLAGS]     the same with `svcnet agent`: --server URL and --token-file FILE, or SVCNET_SERVER and
 #                                  SVCNET_TOKEN, say which cluster to join
 #                                  With --with-kubelet, this host also runs containers. What it lacks of the kubelet, containerd,

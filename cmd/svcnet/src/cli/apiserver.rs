@@ -376,7 +376,7 @@ pub(super) async fn start(
     })
 }
 
-/// Founds, joins or resumes the managed etcd, if this server has one, and starts its supervisor.
+/// Creates, joins or resumes the managed etcd, if this server has one, and starts its supervisor.
 async fn start_etcd(process: &mut Process, options: &ApiServerOptions<'_>) -> anyhow::Result<Option<Handle>> {
     let config = options.etcd_config();
     let started = tokio::select! {

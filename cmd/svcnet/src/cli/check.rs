@@ -223,7 +223,7 @@ fn etcd_findings(args: &Args) -> Vec<Finding> {
         return Vec::new();
     }
 
-    // A server that founds a cluster runs a temporary etcd.
+    // A server that creates a cluster runs a temporary etcd.
     let is_founding = matches!(directory.read_phase(), Ok(Some(Phase::Founding)));
     svcnet_check::etcd_ports(
         args.etcd_port,

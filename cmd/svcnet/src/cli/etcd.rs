@@ -80,7 +80,7 @@ enum Command {
         #[arg(long, requires = "server")]
         force: bool,
     },
-    /// Let this stopped server found a cluster at its next start, although another one exists
+    /// Let this stopped server create a cluster at its next start, although another one exists
     ///
     /// --cluster-init refuses if the members of another cluster dial this host, or if a server answers at
     /// --api-address. The new cluster has none of the other's objects, and does not get its API address.
@@ -129,7 +129,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         }
         Command::AllowNewCluster => {
             svcnet_etcd::allow_new_cluster(data_dir)?;
-            println!("this server founds a new cluster at its next start with --cluster-init");
+            println!("this server creates a new cluster at its next start with --cluster-init");
         }
         Command::Rejoin { server, force } => {
             block_on(svcnet_etcd::detect_exclusion(data_dir, &data))?;

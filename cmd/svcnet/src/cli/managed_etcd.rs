@@ -15,13 +15,13 @@ use crate::settings::Problems;
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Datastore")]
 pub(super) struct ManagedFlags {
-    /// Found an etcd cluster that further servers can join; converts the embedded store if there is one
+    /// Create an etcd cluster that additional servers can join; converts the embedded store if there is one
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_value = "false",
           default_missing_value = "true", hide_default_value = true, value_parser = str::parse::<bool>,
           action = clap::ArgAction::Set)]
     cluster_init: bool,
-    /// Join the cluster of this server, such as https://10.0.0.1:6443, as a further server; needs the token
-    /// of `svcnet token create --role server`
+    /// Join the cluster of this server, such as https://10.0.0.1:6443, as an additional server; needs the
+    /// token of `svcnet token create --role server`
     #[arg(long, value_name = "URLS")]
     server: Option<String>,
     /// The etcd program [default: the one that svcnet has installed, otherwise that in PATH]
@@ -85,7 +85,7 @@ impl ManagedFlags {
             if self.cluster_init {
                 problems.add(
                     "cluster-init",
-                    "founds a cluster, and --server joins one: remove one of them",
+                    "creates a cluster, and --server joins one: remove one of them",
                 );
             }
             if !others.has_token && !dirs.data_dir.join("token").exists() {

@@ -22,7 +22,7 @@ pub(super) fn attach(server: ApiServer, data_dir: &Path, agent: Option<&AgentFla
     serve(server, publisher(data_dir, agent))
 }
 
-/// Like [`attach`], for `svcnet server`, which further servers can join if it has managed etcd.
+/// Like [`attach`], for `svcnet server`, which additional servers can join if it has managed etcd.
 pub(super) fn attach_to_server(
     server: ApiServer,
     data_dir: &Path,

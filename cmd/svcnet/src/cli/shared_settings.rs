@@ -1,4 +1,4 @@
-//! The settings of a server that a further server takes over.
+//! The settings of a server that an additional server takes over.
 
 use std::ffi::OsString;
 use std::path::Path;

@@ -45,7 +45,7 @@ enum Role {
     Admin,
     /// The permissions of one node (--node)
     Node,
-    /// Read everything except Secrets
+    /// Read everything except Secrets and BGPPeers
     Viewer,
     /// Join nodes
     Join,
@@ -72,8 +72,8 @@ enum ListOutput {
 /// Create and print a token; the server stores only a hash, so it cannot be shown again
 ///
 /// Join tokens are for `svcnet agent --token-file`; standard error shows a command that installs an agent
-/// with the token on a new host. The role server does the same for a further server, with the existing token
-/// of the servers. All others are bearer tokens for the API: use them with `kubectl --token` or in a
+/// with the token on a new host. The role server does the same for an additional server, with the existing
+/// token of the servers. All others are bearer tokens for the API: use them with `kubectl --token` or in a
 /// kubeconfig (-o kubeconfig).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -81,7 +81,7 @@ Examples:
   # A token with which the node n7 can join
   svcnet token create --role join --node n7
 
-  # The command that installs a further server
+  # The command that installs an additional server
   svcnet token create --role server
 
   # Read-only access for a person
@@ -229,7 +229,7 @@ impl CreateArgs {
     }
 }
 
-/// Prints the token that all servers share, and the command that installs a further one.
+/// Prints the token that all servers share, and the command that installs an additional one.
 async fn show_server_token(args: CreateArgs) -> anyhow::Result<()> {
     for (flag, is_given) in [
         ("--ttl", args.ttl.is_some()),

@@ -370,8 +370,8 @@ fn tokens(config: &Config) -> anyhow::Result<Vec<String>> {
     let stored = fs::read_to_string(config.data_dir.join("token")).ok();
     let tokens: Vec<String> = config.token.iter().cloned().chain(stored).collect();
     let first = tokens.first().context(
-        "a further server needs the servers' token (--token-file), which `svcnet token create --role server` \
-         prints on a running one",
+        "an additional server needs the servers' token (--token-file), which `svcnet token create --role \
+         server` prints on a running one",
     )?;
 
     if let Some(own) = config.data.peer_token().as_deref().and_then(ca_hash)

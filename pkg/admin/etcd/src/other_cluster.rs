@@ -87,7 +87,7 @@ pub(crate) async fn check(config: &Config, directory: &Directory, source: Source
     };
     let refusal = format!(
         "another cluster exists: {sign}. To join it, run `svcnet etcd remove {}` on one of its servers if \
-         that lists this one, and {}. To found a separate cluster, run `svcnet etcd allow-new-cluster` \
+         that lists this one, and {}. To create a separate cluster, run `svcnet etcd allow-new-cluster` \
          and start again",
         config.name,
         join_remedy(source, server)

@@ -69,8 +69,8 @@ pub(crate) enum RequestError {
     #[error("{0}")]
     Unavailable(String),
     #[error(
-        "it does not accept the token: a further server needs the servers' token, which `svcnet token create \
-         --role server` prints there (--token-file)"
+        "it does not accept the token: an additional server needs the servers' token, which `svcnet token \
+         create --role server` prints there (--token-file)"
     )]
     WrongToken,
     #[error("the token belongs to another cluster, because its CA hash does not match (--token-file)")]

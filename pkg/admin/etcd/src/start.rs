@@ -43,7 +43,7 @@ pub async fn start(config: &Config, progress: &Component) -> anyhow::Result<Opti
                 return Ok(None);
             }
             Start::Found(source) => {
-                progress.not_ready("founding the etcd cluster");
+                progress.not_ready("creating the etcd cluster");
                 found(config, &directory, source).await?;
             }
             Start::Join => {
@@ -115,14 +115,14 @@ async fn found(config: &Config, directory: &Directory, source: Source) -> anyhow
                     "cannot convert the embedded store, which is unchanged and stays in use without \
                      --cluster-init"
                 }
-                Source::Nothing | Source::Backup => "cannot found the etcd cluster",
+                Source::Nothing | Source::Backup => "cannot create the etcd cluster",
             }));
         }
     };
 
     let founded = founding::commit(directory, staged)?;
     if source == Source::Nothing {
-        tracing::info!("founded the etcd cluster");
+        tracing::info!("created the etcd cluster");
     } else {
         tracing::info!(
             objects = founded.objects,

@@ -162,7 +162,7 @@ fn knows_further_addresses(lab: &Lab) {
             lab,
             source,
             "172.30.0.77:30080",
-            &["a further address of the node n2", "verdict: works"],
+            &["an additional address of the node n2", "verdict: works"],
         );
     }
 

@@ -217,7 +217,7 @@ impl Plan {
 
         if self.steps.iter().any(|step| step.item.class == Class::EtcdState) {
             notes.push(
-                "this server had a managed etcd. If it was the only server, it founds the cluster again when \
+                "this server had a managed etcd. If it was the only server, it creates the cluster again when \
                  it starts. Otherwise, run `svcnet etcd reset` if the others are lost too, or `svcnet etcd \
                  rejoin` after removing this one from them"
                     .to_string(),

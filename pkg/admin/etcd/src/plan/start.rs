@@ -60,7 +60,7 @@ pub(crate) enum Refusal {
     Restored(String),
     #[error(
         "this server has run before, and has neither an embedded store nor DATA-DIR/etcd; is its disk \
-         mounted? Join the other servers with --server, or found a cluster with `svcnet etcd reset \
+         mounted? Join the other servers with --server, or create a cluster with `svcnet etcd reset \
          --snapshot FILE`"
     )]
     NoStore,

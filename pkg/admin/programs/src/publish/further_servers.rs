@@ -87,7 +87,7 @@ impl Publisher {
         self.etcd.as_ref().ok_or_else(|| {
             let message = "no server can join, because this one has no managed etcd. To convert its embedded \
                            store, run `svcnet install server --cluster-init` on it. With an external etcd, \
-                           give a further server the same --datastore-endpoint, and DATA-DIR/token as \
+                           give an additional server the same --datastore-endpoint, and DATA-DIR/token as \
                            --token-file";
             ApiError::new(Reason::Conflict, message)
         })

@@ -89,7 +89,7 @@ impl Tracer<'_> {
 
         if let Some(node) = self.holder {
             let text = format!(
-                "{address} is a further address of the node {}",
+                "{address} is an additional address of the node {}",
                 name_of(&node.metadata)
             );
             self.checks.push(Check::ok(Stage::Name, text));
