@@ -1,0 +1,93 @@
+//! The examples in the manual: every command runs as written, and prints what the page shows.
+//! CONTRIBUTING.md describes the markers that select them.
+
+mod output;
+mod page;
+mod shell;
+
+use std::path::{Path, PathBuf};
+
+use page::{Place, Step};
+
+/// Defines one test for each page, and lists the pages in `TESTED`.
+macro_rules! pages {
+    ($($test:ident: $name:literal,)*) => {
+        const TESTED: &[&str] = &[$($name),*];
+        $(
+            #[test]
+            fn $test() {
+                run_examples($name);
+            }
+        )*
+    };
+}
+
+pages! {
+    the_examples_of_dns_work: "docs/dns.md",
+    the_examples_of_load_balancers_work: "docs/load-balancer.md",
+    the_examples_of_proxy_modes_work: "docs/proxy-modes.md",
+    the_examples_of_services_work: "docs/services.md",
+    the_examples_of_the_pod_network_work: "docs/pod-network.md",
+}
+
+fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name)
+}
+
+fn read(name: &str) -> String {
+    std::fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("cannot read {name}: {error}"))
+}
+
+fn marked_labs(name: &str) -> Vec<Vec<Step>> {
+    page::parse(&read(name)).unwrap_or_else(|error| panic!("{name}:{error}"))
+}
+
+fn run_examples(name: &str) {
+    let labs = marked_labs(name);
+    assert!(!labs.is_empty(), "{name} has no lab marker");
+    for steps in labs {
+        shell::run(name, &steps);
+    }
+}
+
+fn run_tour(name: &str, heading: &str) {
+    let steps = page::parse_tour(&read(name), heading).unwrap_or_else(|error| panic!("{name}:{error}"));
+    assert!(steps.len() > 10, "{name} has no tour under `{heading}`");
+    shell::run(name, &steps);
+}
+
+#[test]
+fn every_page_with_a_lab_marker_has_a_test() {
+    let untested: Vec<String> = std::fs::read_dir(path("docs"))
+        .unwrap()
+        .map(|entry| format!("docs/{}", entry.unwrap().file_name().display()))
+        .filter(|name| name.ends_with(".md"))
+        .filter(|name| !marked_labs(name).is_empty() && !TESTED.contains(&name.as_str()))
+        .collect();
+    assert!(untested.is_empty(), "add {untested:?} to `pages!`");
+}
+
+/// The README's commands have no prompt and no output, so that readers can paste them.
+#[test]
+fn the_tour_of_the_readme_works() {
+    let steps: Vec<Step> = (1..)
+        .zip(read("README.md").lines())
+        .filter(|(_, text)| text.starts_with("    svcnet lab "))
+        .map(|(line, text)| Step {
+            is_polled: text.contains("curl"),
+            ..Step::new(line, Place::Host, text.trim())
+        })
+        .collect();
+    assert!(steps.len() > 3);
+    shell::run("README.md", &steps);
+}
+
+#[test]
+fn slow_the_tour_of_the_lab_works() {
+    run_tour("docs/lab.md", "## A first tour");
+}
+
+#[test]
+fn slow_the_tour_of_the_ingress_works() {
+    run_tour("docs/ingress.md", "# Ingress");
+}
