@@ -445,7 +445,13 @@ mod tests {
 
         let catalogue = FindingId::ALL.iter();
         let catalogue = catalogue.map(|id| (id.as_str(), id.severity().as_str(), id.title()));
-        assert_eq!(rows.collect::<Vec<_>>(), catalogue.collect::<Vec<_>>());
+
+        // The page is grouped by topic, whereas the catalogue can only be appended to.
+        let mut documented: Vec<_> = rows.collect();
+        let mut expected: Vec<_> = catalogue.collect();
+        documented.sort_unstable();
+        expected.sort_unstable();
+        assert_eq!(documented, expected);
     }
 
     #[test]
