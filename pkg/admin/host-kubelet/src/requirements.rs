@@ -267,7 +267,7 @@ fn conflict(other: &ListeningProcess) -> String {
         }
         "kubelet" => "systemctl disable --now kubelet",
         name if name.starts_with("k3s") => {
-            "k3s-uninstall.sh on a k3s server, k3s-agent-uninstall.sh on an agent"
+            "stop and disable k3s as in docs/k3s.md, because uninstalling it deletes its volumes"
         }
         _ => "stop it",
     };
@@ -372,7 +372,7 @@ mod tests {
         let message = conflict(&process);
         assert!(
             message.starts_with(
-                "k3s-server (pid 7, 0.0.0.0:10250/tcp) uses port 10250; remedy: k3s-uninstall.sh"
+                "k3s-server (pid 7, 0.0.0.0:10250/tcp) uses port 10250; remedy: stop and disable k3s"
             ),
             "{message}"
         );
