@@ -3,7 +3,7 @@
 //!
 //! The load has three phases. First the clients find the largest accepted size of each shape and verb. Then
 //! all of them send the same request at once, in bursts. Finally each sends a random mix. The seed determines
-//! the requests, but not how they interleave. test/README.md lists the variables.
+//! the requests, but not how they interleave. ./README.md lists the variables.
 
 mod actions;
 mod bystanders;

@@ -1,5 +1,5 @@
 //! Random faults under traffic on every path: a planned restart or upgrade drops no request, and a failure
-//! affects no connection whose path does not include the failed part. test/README.md describes the run;
+//! affects no connection whose path does not include the failed part. ./README.md describes the run;
 //! `upgrade.rs` shares its parts.
 
 mod api;

@@ -1,4 +1,4 @@
-//! What a release has, and what an upgrade from it may lose. test/README.md has the same table.
+//! What a release has, and what an upgrade from it may lose. test/releases/README.md has the same table.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! Composes random faults, and compares `svcnet why` and `svcnet status` with real connections.
-//! test/README.md describes the run.
+//! ./README.md describes the run.
 
 mod case;
 mod catalog;

@@ -1,6 +1,6 @@
 //! Random tenants and host programs claim and release ports, addresses and names, with restarts and API
 //! outages in between. No object displaces a holder, and no traffic reaches anyone but the holder.
-//! test/README.md describes the run.
+//! ./README.md describes the run.
 
 mod cluster;
 mod manifests;
