@@ -23,6 +23,7 @@ macro_rules! pages {
 }
 
 pages! {
+    slow_the_examples_of_the_ingress_work: "docs/ingress.md",
     the_examples_of_dns_work: "docs/dns.md",
     the_examples_of_load_balancers_work: "docs/load-balancer.md",
     the_examples_of_proxy_modes_work: "docs/proxy-modes.md",
@@ -85,9 +86,4 @@ fn the_tour_of_the_readme_works() {
 #[test]
 fn slow_the_tour_of_the_lab_works() {
     run_tour("docs/lab.md", "## A first tour");
-}
-
-#[test]
-fn slow_the_tour_of_the_ingress_works() {
-    run_tour("docs/ingress.md", "# Ingress");
 }
