@@ -61,6 +61,11 @@ impl Desired {
     }
 }
 
+/// Whether a path is probably meant as a regular expression.
+pub(crate) fn looks_like_pattern(path: &str) -> bool {
+    path.contains(['*', '|', '[', '^'])
+}
+
 fn implied_route(route: &Route, problems: &mut Vec<(ObjectKey, Problem)>) -> Option<Route> {
     let path = &route.path;
     // Literal paths may have some metacharacters, as in `/odata/$metadata` and `/c++`.

@@ -1,16 +1,17 @@
 //! Finds the Ingresses of a table that a change affects.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use svcnet_model::types::ObjectKey;
 
+use super::problem::Problem;
 use super::tls_hosts::CertificateOffer;
-use super::{Changes, www_counterpart};
+use super::{Changes, looks_like_pattern, www_counterpart};
 use crate::relation::{Edit, Relation};
 use crate::routing::table::Backend;
-use crate::view::Ingress;
+use crate::view::{Ingress, View};
 
 #[derive(Debug, Default)]
 pub(super) struct IngressIndex {
@@ -26,8 +27,8 @@ pub(super) struct IngressRecord {
     pub(super) secrets: Vec<ObjectKey>,
     pub(super) backends: Vec<Arc<Backend>>,
     pub(super) certificates: Vec<CertificateOffer>,
-    /// The number of its problems, without those that routes cause.
-    pub(super) problem_count: usize,
+    /// Its problems, without those that routes cause.
+    pub(super) problems: Vec<Problem>,
 }
 
 impl IngressRecord {
@@ -53,36 +54,56 @@ impl IngressIndex {
         }
     }
 
-    /// The Ingresses to rebuild, and their names. An Ingress may depend on every Ingress that shares a name
-    /// with it, directly or transitively. `names_of` returns both the former and the current names.
-    pub(super) fn affected(
-        &self,
-        changes: &Changes,
-        mut names: BTreeSet<String>,
-        names_of: impl Fn(&ObjectKey) -> Vec<String>,
-    ) -> (BTreeSet<ObjectKey>, BTreeSet<String>) {
-        let mut queue = Vec::from_iter(&changes.objects.ingresses);
-        queue.extend(changes.services.iter().flat_map(|key| self.by_service.get(key)));
-        queue.extend(changes.secrets.iter().flat_map(|key| self.by_secret.get(key)));
-        queue.extend(names.iter().flat_map(|name| self.by_name.get(name)));
+    /// The Ingresses that have changed, or whose Services or Secrets have.
+    pub(super) fn changed(&self, changes: &Changes) -> BTreeSet<ObjectKey> {
+        changes
+            .objects
+            .ingresses
+            .iter()
+            .chain(changes.services.iter().flat_map(|key| self.by_service.get(key)))
+            .chain(changes.secrets.iter().flat_map(|key| self.by_secret.get(key)))
+            .cloned()
+            .collect()
+    }
 
-        let mut ingresses = BTreeSet::new();
-        while let Some(key) = queue.pop() {
-            if !ingresses.insert(key.clone()) {
-                continue;
-            }
-            for name in names_of(key) {
-                if !names.contains(&name) {
-                    queue.extend(self.by_name.get(&name));
-                    names.insert(name);
+    /// Returns the unchanged Ingresses that share one of `names`, directly or transitively, and adds their
+    /// names to the set.
+    pub(super) fn neighbors<'v>(
+        &self,
+        view: &'v View,
+        changed: &BTreeSet<ObjectKey>,
+        names: &mut BTreeSet<String>,
+    ) -> Vec<(ObjectKey, &'v Ingress)> {
+        let mut queue: Vec<String> = names.iter().cloned().collect();
+        let mut visited: HashSet<&ObjectKey> = changed.iter().collect();
+
+        let mut neighbors = Vec::new();
+        while let Some(name) = queue.pop() {
+            for key in self.by_name.get(&name) {
+                if visited.insert(key)
+                    && let Some(ingress) = view.ingresses.get(key)
+                {
+                    for other in ingress.names() {
+                        if other != name && names.insert(other.to_string()) {
+                            queue.push(other.into_owned());
+                        }
+                    }
+                    neighbors.push((key.clone(), ingress));
                 }
             }
         }
-        (ingresses, names)
+        neighbors
     }
 }
 
 impl Ingress {
+    /// Whether others of its host can change the result of [`crate::inspect::problems`] without changing its
+    /// record: they decide whether a canary needs its backend, and whether a path is a regular expression.
+    pub(super) fn is_checked_with_neighbors(&self) -> bool {
+        let mut paths = self.rules.iter().flat_map(|rule| &rule.paths);
+        self.annotations.settings.canary.enabled || paths.any(|path| looks_like_pattern(&path.path))
+    }
+
     /// The host names that the Ingress affects. The empty name matches all other hosts.
     pub(crate) fn names(&self) -> impl Iterator<Item = Cow<'_, str>> {
         let settings = &self.annotations.settings;

@@ -15,6 +15,7 @@ mod tls_hosts;
 mod unapplied;
 mod update;
 
+use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use crate::view::{BackendRef, Ingress, PathType, Rule, Tls, View};
 
 pub use changes::Changes;
 pub(crate) use headers::missing_headers;
+pub(crate) use implied_patterns::looks_like_pattern;
 
 #[derive(Debug, Default)]
 pub struct Desired {
@@ -68,10 +70,10 @@ pub struct Desired {
 
 /// A host, path type and path, which only one Ingress can claim.
 #[derive(PartialEq, Eq, Hash)]
-struct Claim {
-    host: String,
+struct Claim<'v> {
+    host: &'v str,
     path_type: PathType,
-    path: String,
+    path: &'v str,
 }
 
 /// Builds the hosts of some Ingresses, which must include all that share a host with one of them.
@@ -80,7 +82,7 @@ struct Builder<'v> {
     backends: Backends<'v>,
     hosts: HashMap<String, Host>,
     /// The index of the route that holds each claim.
-    claims: HashMap<Claim, usize>,
+    claims: HashMap<Claim<'v>, usize>,
     names: HashMap<String, Name>,
     fallback: Option<Route>,
     default_backend: Option<Arc<Backend>>,
@@ -110,19 +112,6 @@ pub fn desired_with_claims(view: &View, order: Arc<ClaimOrder>) -> Desired {
 }
 
 type IngressEntry<'v> = (&'v ObjectKey, &'v Ingress);
-
-/// Returns the Ingresses that svcnet serves at an entrance, oldest first.
-fn served_ingresses<'v>(
-    view: &View,
-    entrance: Option<&str>,
-    ingresses: impl Iterator<Item = IngressEntry<'v>>,
-) -> Vec<IngressEntry<'v>> {
-    let mut served: Vec<_> = ingresses
-        .filter(|(_, ingress)| view.serves_at(entrance, &ingress.class))
-        .collect();
-    served.sort_by_key(|(key, ingress)| (ingress.created, *key));
-    served
-}
 
 fn refused_annotations(ingress: &Ingress, snippets: bool) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -160,10 +149,13 @@ impl<'v> Builder<'v> {
 
     /// Adds Ingresses, which must be sorted oldest first.
     fn add_all(&mut self, ingresses: &[IngressEntry<'v>]) {
+        self.claims.reserve(ingresses.len());
+        self.used.reserve(ingresses.len());
+
         for (key, ingress) in ingresses {
-            let snippets = self.view.defaults.snippets;
-            self.problems
-                .insert((*key).clone(), refused_annotations(ingress, snippets));
+            for problem in refused_annotations(ingress, self.view.defaults.snippets) {
+                self.report(key, problem);
+            }
         }
 
         let (canaries, primaries): (Vec<IngressEntry<'v>>, Vec<IngressEntry<'v>>) = ingresses
@@ -224,7 +216,7 @@ impl<'v> Builder<'v> {
         }
     }
 
-    fn add(&mut self, key: &ObjectKey, ingress: &Ingress) {
+    fn add(&mut self, key: &ObjectKey, ingress: &'v Ingress) {
         let base_route = self.base_route(key, ingress);
         let mut problems = Vec::new();
 
@@ -272,9 +264,9 @@ impl<'v> Builder<'v> {
                 };
 
                 let claim = Claim {
-                    host: rule.host.clone(),
+                    host: &rule.host,
                     path_type: path.kind,
-                    path: path.claimed().to_string(),
+                    path: path.claimed(),
                 };
 
                 match self.claims.entry(claim) {
@@ -303,7 +295,9 @@ impl<'v> Builder<'v> {
             self.hosts.insert(rule.host.clone(), host);
         }
 
-        self.problems.entry(key.clone()).or_default().extend(problems);
+        for problem in problems {
+            self.report(key, problem);
+        }
     }
 
     fn route(
@@ -339,13 +333,13 @@ impl<'v> Builder<'v> {
         }))
     }
 
-    fn add_canary(&mut self, key: &ObjectKey, ingress: &Ingress) {
+    fn add_canary(&mut self, key: &ObjectKey, ingress: &'v Ingress) {
         for rule in &ingress.rules {
             for path in &rule.paths {
                 let claim = Claim {
-                    host: rule.host.clone(),
+                    host: &rule.host,
                     path_type: path.kind,
-                    path: path.claimed().to_string(),
+                    path: path.claimed(),
                 };
 
                 let primary = match (self.hosts.get_mut(&rule.host), self.claims.get(&claim)) {
@@ -448,7 +442,7 @@ impl<'v> Builder<'v> {
 
     /// Offers each certificate for the hosts of its `tls` entry, and for its own names.
     fn add_certificates(&mut self, ingresses: &[IngressEntry<'v>]) {
-        for (key, ingress) in ingresses {
+        for (key, ingress) in ingresses.iter().filter(|(_, ingress)| !ingress.tls.is_empty()) {
             let mut offers = Vec::new();
             for tls in ingress.tls.iter().filter(|tls| !tls.secret.is_empty()) {
                 let secret = self
@@ -500,7 +494,7 @@ impl<'v> Builder<'v> {
     /// Completes the hosts, then adds their aliases.
     fn add_names(&mut self, ingresses: &[(&ObjectKey, &Ingress)]) {
         for (name, mut host) in std::mem::take(&mut self.hosts) {
-            host.routes.sort_by(|a, b| a.precedence().cmp(&b.precedence()));
+            host.routes.sort_by_cached_key(Route::precedence);
             self.names.insert(name, Name::Serves(host));
         }
 
@@ -579,13 +573,13 @@ impl Tls {
 
 impl Route {
     /// The sort key: exact paths first, then longer paths and regexes before shorter ones.
-    fn precedence(&self) -> impl Ord {
+    fn precedence(&self) -> (u8, Reverse<usize>) {
         let kind = match self.matcher {
             PathMatch::Exact(_) => 0,
             PathMatch::Prefix(_) | PathMatch::Text(_) | PathMatch::Regex(_) => 1,
             PathMatch::Fallback => 2,
         };
         let length = self.path.trim_end_matches('/').len();
-        (kind, std::cmp::Reverse(length))
+        (kind, Reverse(length))
     }
 }

@@ -9,14 +9,14 @@ use super::endpoints::EndpointCounts;
 use super::ingress_index::{IngressIndex, IngressRecord};
 use super::problem::Problem;
 use super::tls_hosts::{ServerName, TlsHosts};
-use super::{Builder, Changes, served_ingresses};
+use super::{Builder, Changes};
 use crate::gateway::desired::{Content, TableEntry};
 use crate::relation::Edit;
 use crate::routing::entry_point::EntryPoint;
 use crate::routing::table::{Backend, Table};
+use crate::view::View;
 use crate::view::selection::RouteId;
 use crate::view::service_index::ServiceIndex;
-use crate::view::{Ingress, View};
 
 #[derive(Debug, Default)]
 pub(super) struct TableState {
@@ -34,7 +34,7 @@ pub(super) struct RouteRecord {
 }
 
 impl TableState {
-    /// Rebuilds the affected hosts of an entrance, and returns the problems of each of their Ingresses.
+    /// Rebuilds the affected hosts of an entrance, and returns the affected Ingresses with their problems.
     pub(super) fn update_ingresses(
         &mut self,
         view: &View,
@@ -51,40 +51,52 @@ impl TableState {
         {
             names.insert(String::new());
         }
-        let (keys, names) = self.index.affected(changes, names, |key| {
-            let old = self
-                .ingresses
-                .get(key)
-                .into_iter()
-                .flat_map(|record| record.names.iter().cloned());
-            let new = view
-                .ingresses
-                .get(key)
-                .filter(|ingress| view.serves_at(entrance, &ingress.class));
-            old.chain(new.into_iter().flat_map(Ingress::names).map(String::from))
-                .collect()
-        });
 
-        let existing = keys
-            .iter()
-            .filter_map(|key| Some((key, view.ingresses.get(key)?)));
-        let served = served_ingresses(view, entrance, existing);
-        let mut builder = Builder::new(view, services);
-        builder.add_all(&served);
-
-        for key in keys.iter().filter(|key| !builder.problems.contains_key(key)) {
-            self.set_ingress(key, None);
+        let changed = self.index.changed(changes);
+        let mut ingresses = Vec::new();
+        for key in &changed {
+            if let Some(old) = self.ingresses.get(key) {
+                names.extend(old.names.iter().cloned());
+            }
+            match view.ingresses.get(key) {
+                Some(ingress) if view.serves_at(entrance, &ingress.class) => {
+                    names.extend(ingress.names().map(String::from));
+                    ingresses.push((key, ingress));
+                }
+                _ => self.set_ingress(key, None),
+            }
         }
-        for (key, ingress) in served {
+
+        let neighbors = self.index.neighbors(view, &changed, &mut names);
+        ingresses.extend(neighbors.iter().map(|(key, ingress)| (key, *ingress)));
+        ingresses.sort_by_key(|(key, ingress)| (ingress.created, *key));
+        let mut builder = Builder::new(view, services);
+        builder.add_all(&ingresses);
+
+        let mut affected = BTreeMap::new();
+        for (key, ingress) in ingresses {
+            let backends = builder.used.remove(key).unwrap_or_default();
+            let problems = builder.problems.remove(key).unwrap_or_default();
+            // The rest of a record does not depend on other Ingresses.
+            if !changed.contains(key)
+                && !ingress.is_checked_with_neighbors()
+                && let Some(old) = self.ingresses.get(key)
+                && old.backends == backends
+                && old.problems == problems
+            {
+                continue;
+            }
+
+            affected.insert(key.clone(), problems.clone());
             let new = IngressRecord {
                 names: ingress.names().map(String::from).collect(),
                 secrets: ingress
                     .secrets()
                     .map(|name| ObjectKey::new(&key.namespace, name))
                     .collect(),
-                backends: builder.used.remove(key).unwrap_or_default(),
+                backends,
                 certificates: builder.certificates.remove(key).unwrap_or_default(),
-                problem_count: builder.problems.get(key).map_or(0, Vec::len),
+                problems,
             };
             self.set_ingress(key, Some(new));
         }
@@ -101,12 +113,12 @@ impl TableState {
             let entry = builder.names.remove(&name);
             table.names.set(name, entry);
         }
-        builder.problems
+        affected
     }
 
     fn set_ingress(&mut self, key: &ObjectKey, new: Option<IngressRecord>) {
         let old = self.ingresses.remove(key);
-        // Most Ingresses are rebuilt only because they share a host with the changed one.
+        // Most Ingresses are rebuilt only because their endpoints have changed.
         let is_indexed = matches!((&old, &new), (Some(old), Some(new)) if old.has_inputs_of(new));
 
         for (edit, record) in [(Edit::Remove, &old), (Edit::Add, &new)] {

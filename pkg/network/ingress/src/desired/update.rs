@@ -253,7 +253,7 @@ impl Desired {
             return;
         };
 
-        problems.truncate(record.problem_count);
+        problems.truncate(record.problems.len());
         for host in self.routes.ingress_hosts.hosts(key) {
             if let Some(route) = self.state.tls.overridden.get(host)
                 && route.key.namespace != key.namespace

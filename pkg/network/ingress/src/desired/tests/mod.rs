@@ -143,6 +143,42 @@ fn common_changes_and_the_echo_of_their_statuses_visit_only_their_own_objects() 
 }
 
 #[test]
+fn an_ingress_affects_only_the_neighbors_that_depend_on_it() {
+    const PLAIN: (&str, &str) = ("ssl-redirect", "false");
+    const REDIRECT: (&str, &str) = ("permanent-redirect", "https://other.test/");
+
+    let at = |name: &str, path: &str, (annotation, value): (&str, &str)| {
+        let backend = json!({"service": {"name": name, "port": {"number": 80}}});
+        let paths = json!([{"path": path, "pathType": "ImplementationSpecific", "backend": backend}]);
+        let fields = json!({
+            "metadata": {"annotations": {format!("nginx.ingress.kubernetes.io/{annotation}"): value}},
+            "spec": {"ingressClassName": "nginx", "rules": [{"host": "one.test", "http": {"paths": paths}}]},
+        });
+        object("Ingress", &format!("d/{name}"), fields)
+    };
+
+    let mut cluster = Cluster::new();
+    for (object, expected) in [
+        (at("b", "/b", PLAIN), "b"),
+        (at("c", "/c", PLAIN), "c"),
+        (at("a", "/b", PLAIN), "a b"),
+        (at("c", "/changed", PLAIN), "c"),
+        (deleted(at("a", "/b", PLAIN)), "a b"),
+        (at("a", "/b", ("canary", "true")), "a"),
+        (at("b", "/b", REDIRECT), "a b"),
+        (at("a", "/a/.*", ("allowlist-source-range", "192.0.2.0/24")), "a"),
+        (at("c", "/c", ("use-regex", "true")), "a c"),
+    ] {
+        cluster.put(&object);
+        let affected = cluster.sync().ingresses;
+
+        let names: Vec<&str> = affected.iter().map(|key| key.name.as_str()).collect();
+        assert_eq!(names.join(" "), expected, "{object}");
+        cluster.assert_equals_fresh_computation();
+    }
+}
+
+#[test]
 fn a_recorded_claim_keeps_a_host_from_the_wildcard_of_a_tenant() {
     let mut cluster = Cluster::new();
     let listener = |hostname| json!({"name": "http", "protocol": "HTTP", "port": 80, "hostname": hostname});

@@ -7,8 +7,8 @@ use svcnet_runtime::feature;
 use svcnet_runtime::feature::ProblemId::{self, DependencyUnreachable, ObjectRefused, SettingIgnored};
 
 use super::{Problems, missing_service, needs_backend, problem};
-use crate::desired::Desired;
 use crate::desired::problem::{Problem, format_rule};
+use crate::desired::{Desired, looks_like_pattern};
 use crate::inspect::report::missing_class;
 use crate::nginx::annotations::values::networks;
 use crate::nginx::annotations::{Effect, Finding, is_misspelled_restriction};
@@ -197,7 +197,7 @@ fn ineffective_settings(view: &View, desired: &Desired, key: &ObjectKey, ingress
         for path in &rule.paths {
             let is_literal = !matches!(path.matcher, Ok(PathMatch::Regex(_)) | Err(_));
             if is_literal
-                && path.path.contains(['*', '|', '[', '^'])
+                && looks_like_pattern(&path.path)
                 && !desired.is_pattern(key, &rule.host, &path.path)
             {
                 let rule = format_rule(&rule.host, &path.path);
