@@ -56,6 +56,18 @@ impl ResponseReader {
             .collect()
     }
 
+    /// Whether [`Self::read`] may return a failure. This does not copy the routes that work.
+    pub(crate) fn has_failures(&self) -> bool {
+        let now = self.epoch.elapsed();
+        let mut found = false;
+        for worker in self.workers.iter().filter_map(Weak::upgrade) {
+            worker
+                .metrics
+                .for_each_window(|window| found = found || window.has_failures(now));
+        }
+        found
+    }
+
     pub fn read(&self) -> RecentResponses {
         let now = self.epoch.elapsed();
         let mut rows = Vec::new();
@@ -109,6 +121,10 @@ impl Window {
             // Writing to a string cannot fail.
             _ = write!(self.error, "{reason}");
         }
+    }
+
+    fn has_failures(&self, now: Duration) -> bool {
+        self.status >= 500 && self.read(now).is_some_and(|row| row.failures() > 0)
     }
 
     /// `None` if no response is recent.
@@ -210,5 +226,7 @@ mod tests {
         assert_eq!(window.read(Duration::from_secs(80)).unwrap().count(), 1);
         assert_eq!(window.read(Duration::from_secs(119)).unwrap().count(), 1);
         assert_eq!(window.read(Duration::from_secs(120)), None);
+        assert!(window.has_failures(Duration::from_secs(119)));
+        assert!(!window.has_failures(Duration::from_secs(120)));
     }
 }

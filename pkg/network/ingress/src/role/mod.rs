@@ -408,8 +408,7 @@ impl Reconciler for IngressRole {
                 changed && (self.follow_node_addresses() || has_entrances)
             }
             () = self.problems.until_due() => {
-                let responses = self.server.responses().read();
-                self.problems.publish(&self.watches, &self.desired, &responses.routes);
+                self.problems.publish(&self.watches, &self.desired, &self.server.responses());
                 false
             }
         };

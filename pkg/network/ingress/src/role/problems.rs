@@ -8,6 +8,7 @@ use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Health, await_or_pending};
 use tokio::time::{Instant, sleep_until};
 
+use crate::dataplane::ResponseReader;
 use crate::dataplane::responses::RouteResponses;
 use crate::desired::Desired;
 use crate::desired::problem::format_rule;
@@ -55,11 +56,13 @@ impl Reporter {
         await_or_pending(self.due.map(sleep_until)).await;
     }
 
-    pub(super) fn publish(&mut self, watches: &Watches, desired: &Desired, responses: &[RouteResponses]) {
+    pub(super) fn publish(&mut self, watches: &Watches, desired: &Desired, responses: &ResponseReader) {
         self.due = None;
         let view = &watches.view;
 
-        self.failures.update(responses);
+        if !self.failures.0.is_empty() || responses.has_failures() {
+            self.failures.update(&responses.read().routes);
+        }
         self.failures.0.retain(|(kind, key), _| match kind.as_str() {
             "Ingress" => desired.problems.contains_key(key),
             kind => RouteKind::ALL
