@@ -72,7 +72,7 @@ pub(crate) fn send_request(transport: Transport, to: Destination, expects_silenc
 }
 
 /// `connect` may give one port to connections with different destinations. If they reach the same endpoint,
-/// IPVS cannot tell their replies apart (docs/services.md).
+/// IPVS cannot tell their replies apart (docs/proxy-modes.md).
 fn bind_unique_port(socket: &Socket, destination: SocketAddr) -> io::Result<()> {
     let unspecified: IpAddr = match destination {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

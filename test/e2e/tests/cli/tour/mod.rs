@@ -29,6 +29,13 @@ pages! {
     the_examples_of_proxy_modes_work: "docs/proxy-modes.md",
     the_examples_of_services_work: "docs/services.md",
     the_examples_of_the_pod_network_work: "docs/pod-network.md",
+    the_examples_of_bgp_work: "docs/bgp.md",
+    the_examples_of_cluster_network_policies_work: "docs/cluster-network-policy.md",
+    the_examples_of_the_fast_path_work: "docs/fast-path.md",
+    the_examples_of_lan_names_work: "docs/lan-names.md",
+    the_examples_of_network_policies_work: "docs/network-policy.md",
+    the_examples_of_port_conflicts_work: "docs/port-conflicts.md",
+    the_examples_of_wireguard_work: "docs/wireguard.md",
 }
 
 fn path(name: &str) -> PathBuf {
