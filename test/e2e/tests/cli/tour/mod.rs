@@ -36,6 +36,11 @@ pages! {
     the_examples_of_network_policies_work: "docs/network-policy.md",
     the_examples_of_port_conflicts_work: "docs/port-conflicts.md",
     the_examples_of_wireguard_work: "docs/wireguard.md",
+    the_examples_of_commands_work: "docs/commands.md",
+    slow_the_examples_of_diagnostics_work: "docs/diagnostics.md",
+    slow_the_examples_of_k3s_work: "docs/k3s.md",
+    the_examples_of_troubleshooting_work: "docs/troubleshooting.md",
+    the_examples_of_why_work: "docs/why.md",
 }
 
 fn path(name: &str) -> PathBuf {
