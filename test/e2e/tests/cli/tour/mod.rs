@@ -23,6 +23,16 @@ macro_rules! pages {
 }
 
 pages! {
+    the_examples_of_admission_work: "docs/admission.md",
+    the_examples_of_aggregation_work: "docs/aggregation.md",
+    the_examples_of_api_work: "docs/api.md",
+    the_examples_of_api_and_access_work: "docs/api-and-access.md",
+    the_examples_of_authorization_work: "docs/authorization.md",
+    the_examples_of_custom_resources_work: "docs/custom-resources.md",
+    the_examples_of_gateway_api_work: "docs/gateway-api.md",
+    the_examples_of_ingress_nginx_work: "docs/ingress-nginx.md",
+    the_examples_of_manifests_work: "docs/manifests.md",
+    the_examples_of_workloads_work: "docs/workloads.md",
     slow_the_examples_of_the_ingress_work: "docs/ingress.md",
     the_examples_of_dns_work: "docs/dns.md",
     the_examples_of_load_balancers_work: "docs/load-balancer.md",
