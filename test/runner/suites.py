@@ -63,7 +63,7 @@ SUITES = (
     tests("hosts-from-script", "test/hosts/run --from f877dfa upgrade removal", 60, "SVCNET_HOSTS_PROGRAMS"),
     *(
         tests(f"hosts-mishaps-{servers}", f"test/hosts/run mishaps_{servers}", 120, *MISHAPS, is_concurrent=True)
-        for servers in ("one", "three")
+        for servers in ("one", "agent", "three")
     ),
     tests("vm", "test/vm/run --timeout 1800", 45),
     tests("vm-ipvs-beside", "test/vm/run --timeout 1200 ipvs-beside", 30),
