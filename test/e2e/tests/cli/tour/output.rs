@@ -10,6 +10,8 @@ const NODE_PORT: &str = "3[0-2][0-9]{3}";
 const DURATION: &str = r"(?:[0-9]+(?:\.[0-9]+)? ?(?:[nµum]?s|m|h|d))+";
 /// The hash of a pod template, or the random suffix of a name.
 const NAME_SUFFIX: &str = "-[bcdfghjklmnpqrstvwxz24-9]{5,10}";
+/// The API, the cluster DNS and the first VPN client have the same address in every lab.
+const FIXED: [&str; 3] = ["10.96.0.1", "10.96.0.10", "10.244.255.254"];
 const VARYING: [&str; 4] = [ADDRESS, NODE_PORT, DURATION, NAME_SUFFIX];
 
 /// Finds the values that vary between runs. It has one group for each entry of [`VARYING`].
@@ -22,7 +24,11 @@ pub(super) struct Expected(Vec<(String, Regex)>);
 impl Expected {
     /// An address or node port that occurs in `commands` was chosen by the reader, so it must not vary.
     pub(super) fn new(shown: &[String], commands: &str) -> Self {
-        let chosen: Vec<&str> = VALUES.find_iter(commands).map(|value| value.as_str()).collect();
+        let chosen: Vec<&str> = VALUES
+            .find_iter(commands)
+            .map(|value| value.as_str())
+            .chain(FIXED)
+            .collect();
         let mut lines: Vec<_> = shown
             .iter()
             .map(|line| (line.clone(), line_pattern(line, &chosen)))

@@ -40,6 +40,8 @@ struct Parser<'a> {
     place: Option<Place>,
     /// The line and the member of an `on` marker whose block is yet to come.
     on: Option<(usize, Place)>,
+    /// Where `exit` returns to. Only a tour may run commands on the host.
+    outer_place: Option<Place>,
 }
 
 /// Returns the steps of each lab that a marker starts. An error begins with the line number.
@@ -63,6 +65,7 @@ pub(super) fn parse_tour(page: &str, heading: &str) -> Result<Vec<Step>, String>
         labs: vec![Vec::new()],
         place: Some(Place::Host),
         on: None,
+        outer_place: Some(Place::Host),
     };
     Ok(parser.parse()?.remove(0))
 }
@@ -116,6 +119,7 @@ impl<'a> Parser<'a> {
                 let up = Step::new(line, Place::Host, &format!("svcnet lab up {flags}"));
                 self.labs.push(vec![up]);
                 self.place = Some(Place::Member("n1".to_string()));
+                self.outer_place = self.place.clone();
             }
             (Some(("run", command)), Some(place)) if !command.is_empty() => self.push(Step {
                 is_polled: true,
@@ -183,7 +187,7 @@ impl<'a> Parser<'a> {
             };
             match command.split_whitespace().collect::<Vec<_>>()[..] {
                 ["svcnet", "lab", "exec", member] => self.place = Some(Place::Member(member.to_string())),
-                ["exit"] => self.place = Some(Place::Host),
+                ["exit"] => self.place = self.outer_place.clone(),
                 _ => self.push(Step {
                     line,
                     place,

@@ -123,6 +123,8 @@ impl Shell {
                 "PATH",
                 format!("{}:{}", dir.display(), std::env::var("PATH").unwrap()),
             )
+            // Labs have the same API address, but different CRDs.
+            .env("KUBECACHEDIR", dir.join(".kube-cache"))
             .env("SVCNET_LAB", &self.lab);
 
         let state = match &step.place {
