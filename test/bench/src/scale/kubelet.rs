@@ -195,7 +195,7 @@ impl Kubelet {
 
         match pods.get(uid).copied() {
             None => {
-                let host = u8::try_from(pods.len() + 2).context("the node has too many pods")?;
+                let host = free_host(pods).context("the node has too many pods")?;
                 pods.insert(uid.to_string(), KnownPod::Running { host });
                 self.report(&path, uid, host, PodState::Creating).await?;
                 self.report(&path, uid, host, PodState::Running).await?;
@@ -230,4 +230,13 @@ impl Kubelet {
             _ => Ok(()),
         }
     }
+}
+
+/// The lowest host number that no running pod has. The first address is the gateway's.
+fn free_host(pods: &Pods) -> Option<u8> {
+    (2..u8::MAX).find(|number| {
+        !pods
+            .values()
+            .any(|pod| matches!(pod, KnownPod::Running { host } if host == number))
+    })
 }
