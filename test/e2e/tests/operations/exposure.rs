@@ -155,7 +155,7 @@ fn every_listening_socket_is_documented_and_what_a_node_remembers_is_private() {
     let rows = documented_rows();
     let mut last_reported = None;
     // Some sockets are open only briefly, and the Service's health check opens last.
-    wait_until("docs/firewalls.md has a row for each socket, and no other", || {
+    wait_until("docs/firewalls.md lists each socket, and no other", || {
         let mut sockets = listening_sockets(&lab, "n1", "172.30.0.11");
         sockets.extend(listening_sockets(&lab, "n2", "172.30.0.12"));
 
