@@ -10,6 +10,8 @@ use crate::attr::Reader;
 pub(super) struct RegisterContent {
     pub(super) expr: Expr,
     pub(super) mask: Option<Vec<u8>>,
+    /// The bytes of a constant. Only the statement that uses it knows its type.
+    constant: Option<Vec<u8>>,
 }
 
 /// The contents of the registers, by the number of the first four-byte register.
@@ -18,7 +20,21 @@ pub(super) struct Registers(BTreeMap<u32, RegisterContent>);
 
 impl Registers {
     pub(super) fn put(&mut self, register: u32, expr: Expr) {
-        self.0.insert(register, RegisterContent { expr, mask: None });
+        self.insert(register, expr, None);
+    }
+
+    /// `expr` is printed where the constant's type is unknown.
+    pub(super) fn put_constant(&mut self, register: u32, expr: Expr, bytes: &[u8]) {
+        self.insert(register, expr, Some(bytes.to_vec()));
+    }
+
+    fn insert(&mut self, register: u32, expr: Expr, constant: Option<Vec<u8>>) {
+        let content = RegisterContent {
+            expr,
+            mask: None,
+            constant,
+        };
+        self.0.insert(register, content);
     }
 
     pub(super) fn get(&self, register: u32) -> Option<&RegisterContent> {
@@ -32,6 +48,18 @@ impl Registers {
     /// The expression in the register that an attribute refers to.
     pub(super) fn operand(&self, body: &Reader<'_>, kind: u16) -> Option<Expr> {
         Some(self.get(register(body, kind)?)?.expr.clone())
+    }
+
+    /// Like [`Self::operand`], but a constant is converted by `decode`.
+    pub(super) fn typed_operand(
+        &self,
+        body: &Reader<'_>,
+        kind: u16,
+        decode: impl FnOnce(&[u8]) -> Expr,
+    ) -> Option<Expr> {
+        let content = self.get(register(body, kind)?)?;
+        let constant = content.constant.as_deref();
+        Some(constant.map_or_else(|| content.expr.clone(), decode))
     }
 
     /// The concatenation from one register up to another.

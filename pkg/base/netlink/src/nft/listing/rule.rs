@@ -187,10 +187,12 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
             return None;
         }
 
-        "payload" => S::Mangle(Mangle {
-            key: payload(family, body)?,
-            value: registers.operand(body, NFTA_PAYLOAD_SREG)?,
-        }),
+        "payload" => {
+            let key = payload(family, body)?;
+            let value =
+                registers.typed_operand(body, NFTA_PAYLOAD_SREG, |bytes| constant(family, &key, bytes))?;
+            S::Mangle(Mangle { key, value })
+        }
 
         "meta" => {
             let key = body.be32(NFTA_META_KEY)?;
@@ -211,12 +213,14 @@ fn statement(family: Family, name: &str, body: &Reader<'_>, registers: &mut Regi
 
         "nat" => {
             let nat = NAT {
-                addr: registers.operand(body, NFTA_NAT_REG_ADDR_MIN),
+                addr: registers.typed_operand(body, NFTA_NAT_REG_ADDR_MIN, |bytes| address(family, bytes)),
                 family: Some(match family {
                     Family::Ip => NATFamily::IP,
                     Family::Ip6 => NATFamily::IP6,
                 }),
-                port: registers.operand(body, NFTA_NAT_REG_PROTO_MIN),
+                port: registers.typed_operand(body, NFTA_NAT_REG_PROTO_MIN, |bytes| {
+                    value(Some(DataType::Port), bytes)
+                }),
                 flags: None,
             };
             match body.be32(NFTA_NAT_TYPE) {
@@ -427,13 +431,14 @@ fn immediate(body: &Reader<'_>, registers: &mut Registers) -> Option<Statement> 
         return Some(Statement::Known(verdict_statement(Verdict::decode(verdict)?)));
     }
 
-    let value = match body.find_nested(NFTA_IMMEDIATE_DATA, NFTA_DATA_VALUE)? {
-        ipv6 if ipv6.len() == 16 => address(Family::Ip6, ipv6),
-        bytes => number(bytes, Expr::Number),
+    let bytes = body.find_nested(NFTA_IMMEDIATE_DATA, NFTA_DATA_VALUE)?;
+    let value = match bytes.len() {
+        16 => address(Family::Ip6, bytes),
+        _ => number(bytes, Expr::Number),
     };
 
     let destination = register(body, NFTA_IMMEDIATE_DREG)?;
-    registers.put(destination, value);
+    registers.put_constant(destination, value, bytes);
     None
 }
 
@@ -480,6 +485,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn constants_are_printed_as_the_type_of_their_use() {
+        let rule = || crate::nft::Rule::new("c");
+        let ipv4: std::net::IpAddr = "192.0.0.8".parse().unwrap();
+        let ipv6: std::net::IpAddr = "fd00::3".parse().unwrap();
+
+        for (family, rule, expected) in [
+            (NfFamily::IP, rule().set_saddr(ipv4), "ip saddr set 192.0.0.8"),
+            (NfFamily::IP, rule().set_daddr(ipv4), "ip daddr set 192.0.0.8"),
+            (NfFamily::IP, rule().snat(ipv4), "snat ip to 192.0.0.8"),
+            (NfFamily::IP6, rule().set_saddr(ipv6), "ip6 saddr set fd00::3"),
+            (NfFamily::IP6, rule().snat(ipv6), "snat ip6 to fd00::3"),
+            (NfFamily::IP, rule().set_priority_to(3), "meta priority set 0:3"),
+        ] {
+            assert_eq!(super::super::rule_text(family, &rule.exprs), expected);
+        }
+    }
 
     #[test]
     fn extensions_are_printed_by_name() {
