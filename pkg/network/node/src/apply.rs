@@ -178,7 +178,7 @@ pub(crate) fn status(desired: &DesiredNode, now: Timestamp) -> NodeStatus {
             system_uuid: machine.machine_id.clone(),
             operating_system: "linux".to_string(),
             os_image: machine.os_image.clone(),
-            container_runtime_version: "svcnet://0.1.0".to_string(),
+            container_runtime_version: concat!("svcnet://", env!("CARGO_PKG_VERSION")).to_string(),
             ..NodeSystemInfo::default()
         }),
         ..NodeStatus::default()
@@ -207,6 +207,15 @@ mod tests {
         node.fault = Some("no bridge".to_string());
         let patch = status_patch(&node, Some(&observed), now);
         assert_eq!(patch.pointer(TRANSITION).unwrap(), "1970-01-01T00:01:00Z");
+    }
+
+    #[test]
+    fn the_runtime_has_the_version_of_svcnet() {
+        let node = desired("n1", &["172.30.0.11".parse().unwrap()], &Machine::default());
+        let patch = status_patch(&node, None, Timestamp::UNIX_EPOCH);
+
+        let expected = format!("svcnet://{}", env!("CARGO_PKG_VERSION"));
+        assert_eq!(patch["status"]["nodeInfo"]["containerRuntimeVersion"], expected);
     }
 
     /// A patch replaces these lists as a whole. They belong to the attach/detach controller and the kubelet.
