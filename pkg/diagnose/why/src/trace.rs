@@ -240,8 +240,8 @@ pub(crate) struct PlanFacts {
     pub(crate) service: Option<String>,
     /// Whether the target is an address of a node, which serves the Service as its LoadBalancer.
     pub(crate) is_node_load_balancer: bool,
-    /// Whether the Service's port is a Gateway's listener that the ingress proxies.
-    pub(crate) is_gateway_listener: bool,
+    /// The Service's port, if it is a Gateway's listener that the ingress proxies.
+    pub(crate) gateway_listener: Option<u16>,
     /// The LoadBalancer address that a client outside the cluster connects to.
     pub(crate) announced: Option<IpAddr>,
     /// Whether the client is a VPN client. It is treated as a pod on its relay, which routes and filters it

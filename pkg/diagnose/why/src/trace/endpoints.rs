@@ -40,8 +40,8 @@ impl Tracer<'_> {
         let to = address.socket(port.number);
 
         self.record_attempt(to, Some(protocol), node.as_deref());
-        self.facts.is_gateway_listener =
-            is_gateway_service(service) && port.app_protocol != Some(APP_PROTOCOL);
+        let is_listener = is_gateway_service(service) && port.app_protocol != Some(APP_PROTOCOL);
+        self.facts.gateway_listener = is_listener.then_some(port.number);
 
         if let TargetAddress::Address(ip) = address
             && cluster.proxy.node_local.contains(&ip)

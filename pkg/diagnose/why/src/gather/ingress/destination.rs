@@ -134,26 +134,29 @@ fn has_external_client(plan: &Plan) -> bool {
 }
 
 pub(super) fn arrival(plan: &Plan) -> Arrival<'_> {
-    match &plan.facts.service {
-        Some(service) => Arrival::Service(service),
-        None if matches!(plan.trace.end, TraceResult::Path(_)) => Arrival::Node,
-        None => Arrival::Unknown,
+    match (&plan.facts.service, plan.facts.gateway_listener) {
+        (Some(service), Some(port)) => Arrival::Listener(service, port),
+        (Some(service), None) => Arrival::Service(service),
+        (None, _) if matches!(plan.trace.end, TraceResult::Path(_)) => Arrival::Node,
+        (None, _) => Arrival::Unknown,
     }
 }
 
-/// Whether the connection arrives at an entrance or a Gateway other than the one that the resolution assumes.
+/// Whether the connection may arrive at another entrance or listener than the resolution assumes.
 pub(super) fn is_other_entrance(plan: &Plan, resolution: &Resolution) -> bool {
     let Some(service) = &plan.facts.service else {
         return resolution.entry != ObjectKey::new(NAMESPACE, CONTROLLER);
     };
+    if plan.facts.gateway_listener.is_some() {
+        return true;
+    }
     if *service == resolution.entry.to_string() {
         return false;
     }
 
     match service.split_once('/') {
-        Some((NAMESPACE, CONTROLLER)) => true,
-        Some((NAMESPACE, name)) if name.starts_with(ENTRANCE_PREFIX) => true,
-        _ => plan.facts.is_gateway_listener,
+        Some((NAMESPACE, name)) => name == CONTROLLER || name.starts_with(ENTRANCE_PREFIX),
+        _ => false,
     }
 }
 
@@ -223,7 +226,7 @@ mod tests {
 
     use super::*;
 
-    const AT_GATEWAY: Arrival<'_> = Arrival::Service("c/svcnet-gateway-o");
+    const AT_GATEWAY: Arrival<'_> = Arrival::Listener("c/svcnet-gateway-o", 80);
     const AT_INGRESS: Arrival<'_> = Arrival::Service("ingress-nginx/ingress-nginx-controller");
 
     fn gateway_service() -> Service {
@@ -236,6 +239,7 @@ mod tests {
                 "ports": [
                     {"name": "http", "port": 80, "targetPort": 11000},
                     {"name": "tcp", "port": 81, "appProtocol": APP_PROTOCOL},
+                    {"name": "spare", "port": 8080, "targetPort": 11001, "nodePort": 30088},
                 ],
             },
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.245"}]}},
@@ -271,13 +275,16 @@ mod tests {
                     "metadata": {"namespace": "c", "name": "o"},
                     "spec": {
                         "gatewayClassName": "svcnet",
-                        "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}],
+                        "listeners": [
+                            {"name": "http", "port": 80, "protocol": "HTTP"},
+                            {"name": "spare", "port": 8080, "protocol": "HTTP"},
+                        ],
                     },
                 }),
                 "HTTPRoute" if route_host.is_some() => json!({
                     "metadata": {"namespace": "c", "name": "r"},
                     "spec": {
-                        "parentRefs": [{"name": "o"}],
+                        "parentRefs": [{"name": "o", "sectionName": "http"}],
                         "hostnames": [route_host],
                         "rules": [{"backendRefs": [{"name": "b1", "port": 80}]}],
                     },
@@ -312,6 +319,26 @@ mod tests {
 
         assert_eq!(steps[0], "the Gateway at this address has no route for up.test/");
         assert!(steps[1].starts_with("responds 404"), "{steps:?}");
+    }
+
+    #[test]
+    fn a_node_port_serves_only_the_routes_of_its_listener() {
+        let cluster = Cluster {
+            nodes: vec![
+                from_value(json!({
+                    "metadata": {"name": "n1"},
+                    "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.11"}]},
+                }))
+                .unwrap(),
+            ],
+            services: vec![Arc::new(gateway_service())],
+            ..Cluster::default()
+        };
+        let plan = crate::trace::plan(&cluster, &SourceArg::Outside, &target("n1", 30088));
+
+        let resolution = resolve(Some("own.test"), arrival(&plan), "http://own.test:30088/");
+        assert_eq!(plan.facts.gateway_listener, Some(8080));
+        assert!(resolution.route.is_none(), "{:?}", resolution.explanation.steps);
     }
 
     #[test]

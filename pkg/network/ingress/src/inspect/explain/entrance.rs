@@ -2,12 +2,12 @@
 
 use svcnet_model::ingress_names::entrance_service;
 
-use super::{entry_point, serves};
+use super::entry_point;
 use crate::desired::Desired;
 use crate::gateway::EntryPoint;
 use crate::routing::request::Request;
 use crate::routing::table::Table;
-use crate::view::{Service, View};
+use crate::view::View;
 
 /// Where a client's connection arrives.
 #[derive(Debug, Clone, Copy)]
@@ -19,6 +19,8 @@ pub enum Arrival<'a> {
     Node,
     /// At the Service `NAMESPACE/NAME`.
     Service(&'a str),
+    /// At a port of a Gateway's Service `NAMESPACE/NAME`. The URL may have that port's node port instead.
+    Listener(&'a str, u16),
 }
 
 /// The entrance of a request; `None` for the default one and for Gateways.
@@ -32,7 +34,7 @@ pub(super) fn select(
         Arrival::Unknown if port.is_none_or(|port| port == request.scheme.port()) => {
             for_host(desired, &request.host_name()).cloned()
         }
-        Arrival::Unknown | Arrival::Node => None,
+        Arrival::Unknown | Arrival::Node | Arrival::Listener(..) => None,
         Arrival::Service(service) => {
             let mut names = desired.entrances.keys();
             names
@@ -51,7 +53,10 @@ pub(super) fn entry_point_at(
     arrival: Arrival<'_>,
 ) -> EntryPoint {
     let assumed = entry_point(table, request, port);
-    let number = i64::from(port.unwrap_or(request.scheme.port()));
+    let number = i64::from(match arrival {
+        Arrival::Listener(_, number) => number,
+        _ => port.unwrap_or(request.scheme.port()),
+    });
     let mut gateways = view
         .services
         .iter()
@@ -70,32 +75,13 @@ pub(super) fn entry_point_at(
                 assumed
             }
         }
-        Arrival::Service(name) => match gateways.find(|(key, _)| key.to_string() == name) {
-            Some((_, service)) => listener(table, request, service, number).unwrap_or(assumed),
-            None => EntryPoint::Ingress,
-        },
+        Arrival::Service(name) | Arrival::Listener(name, _) => {
+            match gateways.find(|(key, _)| key.to_string() == name) {
+                Some((_, service)) => service.target(number).map_or(assumed, EntryPoint::Gateway),
+                None => EntryPoint::Ingress,
+            }
+        }
     }
-}
-
-/// The entry point behind a port of a Gateway's Service.
-fn listener(table: &Table, request: &Request<'_>, service: &Service, number: i64) -> Option<EntryPoint> {
-    if let Some(target) = service.target(number) {
-        return Some(EntryPoint::Gateway(target));
-    }
-
-    // The view has no node ports, so any listener with the request's scheme may be behind this one.
-    service
-        .ports
-        .iter()
-        .filter_map(|port| service.target(port.number.into()))
-        .filter(|target| {
-            table
-                .ports
-                .get(target)
-                .is_some_and(|port| port.scheme() == request.scheme)
-        })
-        .map(EntryPoint::Gateway)
-        .min_by_key(|entry_point| !serves(table, request, *entry_point))
 }
 
 /// The entrance that matches a host most specifically. The default one wins a tie.
