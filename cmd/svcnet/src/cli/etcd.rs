@@ -76,7 +76,7 @@ enum Command {
         /// Server to join [default: the one that has excluded this server, otherwise its former peers]
         #[arg(long, value_name = "URL")]
         server: Option<String>,
-        /// Abandon this server's cluster for that of --server, after the cluster has split
+        /// Abandon this server's cluster for that of --server, after a split or a change of all addresses
         #[arg(long, requires = "server")]
         force: bool,
     },

@@ -367,8 +367,8 @@ impl Problem {
                 name,
                 alarm: Alarm::Corrupt,
             } => format!(
-                "run `svcnet etcd remove {name}` on another server, check the disk of {name}, and run \
-                 `svcnet etcd rejoin` there"
+                "run `svcnet etcd remove {name}` on another server, and check the disk of {name}. There, \
+                 stop svcnet, and run `svcnet etcd rejoin` and `svcnet start`"
             ),
             Self::SlowDisk { name, .. } => {
                 format!("move the data directory of {name} to an SSD, or other I/O away from its disk")

@@ -141,7 +141,7 @@ catalogue! {
     ProxyModeFallback: Warning, Node, "Proxy runs in another mode",
         "load the kernel modules of the requested mode, or request the one in use";
     UdpClientsRefused: Warning, Host, "Proxy ran out of open files",
-        "raise LimitNOFILE, or use nftables mode";
+        "use nftables mode, or raise LimitNOFILE";
     FormerNode: Warning, FormerNode, "Node has been replaced", "delete the old Node";
     JoinTokenLeft: Note, Host, "Join token is still configured", "remove the token from the agent's settings";
     JoinedWithServerToken: Note, ServerToken, "Nodes joined with the server's token",

@@ -22,7 +22,7 @@ fn note(metrics: &str) -> Option<String> {
 
     Some(format!(
         "{refused} UDP clients got no response since the agent started, because it reached its open \
-         file limit: raise LimitNOFILE in its unit, or use nftables mode (--proxy-mode)"
+         file limit: use nftables mode (--proxy-mode), or raise LimitNOFILE in its unit"
     ))
 }
 
