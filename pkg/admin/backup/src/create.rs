@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::archive::{Links, Packer, Tag, Writer};
 use crate::collect::Host;
 use crate::contents::{Class, Contents, Role};
+use crate::images::OmittedImages;
 use crate::{disks, new_file, snapshot};
 
 /// A backup that has been written. It displays as a summary.
@@ -19,6 +20,7 @@ pub struct Created {
     file: PathBuf,
     bytes: u64,
     contents: Contents,
+    omitted_images: Option<OmittedImages>,
     warnings: Vec<String>,
 }
 
@@ -38,11 +40,13 @@ pub async fn create(file: &Path, host: &Host, with_volumes: bool) -> anyhow::Res
         .with_context(|| format!("{} was not written", file.display()))?;
     let (bytes, file_warnings) = write(file, &contents, &snapshot)?;
     warnings.extend(file_warnings);
+    let omitted_images = OmittedImages::find(&host.data_dir, &mut warnings);
 
     Ok(Created {
         file: file.to_path_buf(),
         bytes,
         contents,
+        omitted_images,
         warnings,
     })
 }
@@ -169,6 +173,9 @@ impl fmt::Display for Created {
                 )?;
             }
             omitted => writeln!(f, "volumes NOT included: {omitted}; --volumes adds them")?,
+        }
+        if let Some(images) = &self.omitted_images {
+            writeln!(f, "{images}")?;
         }
 
         writeln!(

@@ -7,6 +7,7 @@
 //! | `contents` | the table of contents, and which paths it may have |
 //! | `collect`, `snapshot` | find a host's files, and get the objects of its cluster |
 //! | `settings_files` | reads config.yaml and registries.yaml |
+//! | `images` | finds the image archives, which a backup omits |
 //! | `create` | `svcnet backup` |
 //! | `restore` | `svcnet restore` |
 //! | `space`, `disks`, `new_file` | keep all of them from filling a disk, missing it, or replacing a file |
@@ -16,6 +17,7 @@ mod collect;
 mod contents;
 mod create;
 mod disks;
+mod images;
 mod new_file;
 mod restore;
 mod schedule;

@@ -154,8 +154,14 @@ fn back_up(machine: &mut Machine) -> String {
     machine.run("svcnet backup $OUTSIDE/backup --volumes");
     assert_fails(machine, "svcnet backup $OUTSIDE/backup", "already exists");
     assert_fails(machine, "svcnet restore $OUTSIDE/backup", "is running");
+    machine.run("mkdir -p $OUTSIDE/b2/data/images && touch $OUTSIDE/b2/data/images/app.tar");
     let agent_backup = machine.run("svcnet backup $OUTSIDE/of-agent --data-dir $OUTSIDE/b2/data");
     assert!(agent_backup.contains("of the agent b2"), "{agent_backup}");
+    assert!(
+        agent_backup.contains("image archives NOT included: 1"),
+        "{agent_backup}"
+    );
+    machine.run("rm $OUTSIDE/b2/data/images/app.tar");
     volume
 }
 
