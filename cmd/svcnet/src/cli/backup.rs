@@ -98,7 +98,8 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let is_this_host = args.root == Path::new("/");
     if is_this_host && let Some(process) = running_processes(&[Installed::load().run_dir()]).first() {
         bail!(
-            "nothing was restored, because {process} is running; stop it first ({})",
+            "nothing was restored, because {process} is running: run `svcnet stop` first, which also stops \
+             the pods, or stop only that process ({})",
             process.remedy()
         );
     }

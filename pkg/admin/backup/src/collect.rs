@@ -108,6 +108,7 @@ impl Host {
             data_dir: self.data_dir.clone(),
             config_file: self.config_file.clone(),
             mount_points: self.mount_points(&items.0).context("list the mounts")?,
+            links: self.links(&items.0, &omitted_volumes),
             clusters: Marker::read(&self.data_dir)?
                 .map(|marker| marker.clusters)
                 .unwrap_or_default(),
@@ -216,6 +217,29 @@ impl Host {
             }
         }
         Ok(points)
+    }
+
+    /// Finds the links that lead to the data directory and the volumes. One that cannot be resolved or stored
+    /// is left out, because a restore does not need it.
+    pub(crate) fn links(&self, items: &[Item], omitted_volumes: &[PathBuf]) -> BTreeMap<PathBuf, PathBuf> {
+        let volumes = items.iter().filter(|item| item.class == Class::Volume);
+        let paths: BTreeSet<&Path> = volumes
+            .map(Item::parent)
+            .chain(omitted_volumes.iter().filter_map(|volume| volume.parent()))
+            .chain([self.data_dir.as_path()])
+            .flat_map(Path::ancestors)
+            .collect();
+
+        let mut links = BTreeMap::new();
+        for path in paths {
+            if path.is_symlink()
+                && let Ok(target) = svcnet_files::resolve(path)
+                && target.to_str().is_some()
+            {
+                links.insert(path.to_path_buf(), target);
+            }
+        }
+        links
     }
 }
 

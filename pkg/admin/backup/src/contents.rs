@@ -55,6 +55,10 @@ pub(crate) struct Contents {
     /// The mount points of the data directory and of the volumes' parents, unless they were on the system disk.
     #[serde(default)]
     pub(crate) mount_points: BTreeMap<PathBuf, PathBuf>,
+    /// The symbolic links at or above the data directory and the volumes' parents, with their resolved
+    /// targets. They serve only messages: a restore creates none of them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) links: BTreeMap<PathBuf, PathBuf>,
     /// The clusters in the marker of the data directory.
     #[serde(default)]
     pub(crate) clusters: BTreeSet<String>,
@@ -152,7 +156,7 @@ pub(crate) fn is_volume(path: &Path) -> bool {
 }
 
 /// Whether a path is absolute, is not the root, and has neither `..` nor control characters.
-fn is_safe_path(path: &Path) -> bool {
+pub(crate) fn is_safe_path(path: &Path) -> bool {
     let mut components = path.components();
     components.next() == Some(Component::RootDir)
         && path.file_name().is_some()

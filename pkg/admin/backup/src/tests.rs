@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::archive::{Entry, Kind, Tag, Writer};
 use crate::contents::{Class, Contents, ETCD_STATE, Item};
-use crate::{Plan, RestoreOptions, Role, create};
+use crate::{Host, Plan, RestoreOptions, Role, create};
 
 const CONFIG: &str = "node-ip: 192.0.2.99\n";
 
@@ -56,6 +56,7 @@ impl Fixture {
             items,
             omitted_volumes: Vec::new(),
             mount_points: BTreeMap::new(),
+            links: BTreeMap::new(),
             clusters: BTreeSet::new(),
         };
         Self { dir, contents }
@@ -353,16 +354,52 @@ fn a_volume_below_the_mount_point_of_a_missing_disk_is_not_accepted() {
 }
 
 #[test]
+fn a_restore_names_the_target_of_a_link_to_a_missing_disk() {
+    let mut fixture = Fixture::new();
+    let link = fixture.path("old/volumes");
+    let disk = fixture.dir.path().canonicalize().unwrap().join("my ssd");
+    let target = disk.join("volumes");
+    fs::create_dir(&disk).unwrap();
+    fs::rename(&link, &target).unwrap();
+    symlink("../my ssd/volumes", &link).unwrap();
+
+    let data_dir = fixture.path("old/data");
+    let host = Host::new(&data_dir, &data_dir, &data_dir, false).unwrap();
+    fixture.contents.links = host.links(&fixture.contents.items, &[]);
+    fixture.contents.mount_points.insert(link.clone(), disk.clone());
+    fixture.back_up();
+    fs::rename(&data_dir, fixture.path("lost data")).unwrap();
+    fs::rename(&disk, fixture.path("lost disk")).unwrap();
+
+    let mut options = RestoreOptions::default();
+    let plan = |options: &RestoreOptions| Plan::new(&fixture.path("backup"), options);
+    let error = plan(&options).unwrap_err().to_string();
+    assert!(error.contains("volumes links to ../my ssd/volumes"), "{error}");
+
+    fs::remove_file(&link).unwrap();
+    let command = format!("`ln -s '{}' {}`", target.display(), link.display());
+    let error = plan(&options).unwrap_err().to_string();
+    assert!(error.contains(&command), "{error}");
+
+    options.skips_volumes = true;
+    let notes = plan(&options).unwrap().notes();
+    assert!(notes[0].contains(&command), "{notes:?}");
+
+    // `ln -s` would create the link inside a directory.
+    fs::create_dir(&link).unwrap();
+    let notes = plan(&options).unwrap().notes();
+    assert!(notes[0].contains("move away what is there now"), "{notes:?}");
+}
+
+#[test]
 fn an_existing_cluster_is_refused() {
     let fixture = Fixture::new();
     fixture.back_up();
 
     fixture.write_restored("data/store/db", "");
-    assert!(
-        fixture
-            .restore_error()
-            .contains("has the data of a cluster (store)")
-    );
+    let error = fixture.restore_error();
+    assert!(error.contains("has the data of a cluster (store)"), "{error}");
+    assert!(error.contains("`svcnet stop`"), "{error}");
 }
 
 #[test]

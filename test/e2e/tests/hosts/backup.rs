@@ -153,7 +153,11 @@ fn back_up(machine: &mut Machine) -> String {
 
     machine.run("svcnet backup $OUTSIDE/backup --volumes");
     assert_fails(machine, "svcnet backup $OUTSIDE/backup", "already exists");
-    assert_fails(machine, "svcnet restore $OUTSIDE/backup", "is running");
+    assert_fails(
+        machine,
+        "svcnet restore $OUTSIDE/backup",
+        "is running: run `svcnet stop`",
+    );
     machine.run("mkdir -p $OUTSIDE/b2/data/images && touch $OUTSIDE/b2/data/images/app.tar");
     let agent_backup = machine.run("svcnet backup $OUTSIDE/of-agent --data-dir $OUTSIDE/b2/data");
     assert!(agent_backup.contains("of the agent b2"), "{agent_backup}");

@@ -10,7 +10,7 @@ use svcnet_files::identity::{Marker, Registry};
 use svcnet_runtime::node_of;
 
 use super::{Plan, Scope, is_missing_or_empty};
-use crate::contents::{Class, ETCD_STATE, HOST_REGISTRY, IDENTITY, NODE_KUBECONFIG, STORE};
+use crate::contents::{Class, ETCD_STATE, HOST_REGISTRY, IDENTITY, NODE_KUBECONFIG, STORE, is_safe_path};
 use crate::disks;
 
 impl Plan {
@@ -28,9 +28,10 @@ impl Plan {
 
         let remedy = if self.has_marker() {
             "This backup was restored there, and svcnet has run since. To continue with that data, start or \
-             install svcnet without restoring; to discard it, move the directory's content away"
+             install svcnet without restoring; to discard it, run `svcnet stop` and move the directory's \
+             content away"
         } else {
-            "To replace that cluster, stop svcnet and move the directory's content away"
+            "To replace that cluster, run `svcnet stop` and move the directory's content away"
         };
         let alternative = if is_own {
             ". `svcnet restore FILE --keep-data` restores only the settings and lost volumes, and \
@@ -48,8 +49,9 @@ impl Plan {
         ensure!(
             self.has_own_data(kubeconfig)?,
             "nothing was restored, because {} does not have the data of this backup's node and cluster: mount \
-             its disk, or omit --keep-data",
-            self.data_dir().display()
+             its disk, or omit --keep-data{}",
+            self.data_dir().display(),
+            self.link_remedy(&self.contents.data_dir)
         );
         Ok(())
     }
@@ -68,8 +70,9 @@ impl Plan {
         let mut recorded = Registry::new(HOST_REGISTRY).entries()?.into_keys();
         recorded.find(|dir| self.is_of_node(dir)).with_context(|| {
             format!(
-                "nothing was restored, because {} has no node: mount its disk, or omit --only-volumes",
-                self.data_dir().display()
+                "nothing was restored, because {} has no node: mount its disk, or omit --only-volumes{}",
+                self.data_dir().display(),
+                self.link_remedy(&self.contents.data_dir)
             )
         })
     }
@@ -95,10 +98,15 @@ impl Plan {
 
         for path in paths {
             if let Some(point) = self.missing_mount_point(path)? {
+                let mut links = self.link_remedy(path);
+                // The backup of an earlier release records no links.
+                if links.is_empty() && !path.starts_with(&point) {
+                    links.push_str(", and create any link to it again");
+                }
                 bail!(
                     "nothing was restored, because {} belongs on the disk at {}, but is not on it. Mount that \
-                     disk or its replacement, and create any link to it again. To do without it, run `svcnet \
-                     restore {} --allow-missing-disks`",
+                     disk or its replacement{links}. To do without the disk, run `svcnet restore {} \
+                     --allow-missing-disks`",
                     path.display(),
                     point.display(),
                     self.file.display()
@@ -106,6 +114,39 @@ impl Plan {
             }
         }
         Ok(())
+    }
+
+    /// Sentences to append to a message: the targets of the links that lead to a path, and how to create those
+    /// that this host lacks. It is empty if no link is known.
+    pub(super) fn link_remedy(&self, path: &Path) -> String {
+        if !self.is_this_host() {
+            return String::new();
+        }
+
+        let mut sentences = Vec::new();
+        for link in path.ancestors().filter(|link| is_safe_path(link)) {
+            let name = link.display();
+            if let Ok(target) = fs::read_link(link) {
+                sentences.push(format!(". {name} links to {}", target.display()));
+            } else if let Some(target) = self.contents.links.get(link)
+                && is_safe_path(target)
+            {
+                let first = if link.exists() {
+                    "move away what is there now, and "
+                } else {
+                    ""
+                };
+                sentences.push(format!(
+                    ". {name} was a link: {first}create it again with `ln -s {} {}`",
+                    shell_word(target),
+                    shell_word(link)
+                ));
+            }
+        }
+
+        // The outermost link must be created first.
+        sentences.reverse();
+        sentences.concat()
     }
 
     fn missing_mount_point(&self, path: &Path) -> anyhow::Result<Option<PathBuf>> {
@@ -171,6 +212,18 @@ impl Plan {
         }
         Ok(None)
     }
+}
+
+/// Quotes a path, if needed, for a command that users paste into a shell.
+fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        return text.into_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 fn authority(kubeconfig: &[u8]) -> Option<String> {

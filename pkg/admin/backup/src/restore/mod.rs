@@ -206,8 +206,8 @@ impl Plan {
         let mut notes = self.volume_notes();
         if self.scope == Scope::SettingsAndVolumes {
             notes.push(format!(
-                "{} still has this node's data, which is kept. To return to the objects of the backup, move its \
-                 content away and restore again",
+                "{} still has this node's data, which is kept. To return to the objects of the backup, run \
+                 `svcnet stop`, move its content away and restore again",
                 self.data_dir().display()
             ));
         }
@@ -218,8 +218,8 @@ impl Plan {
         if self.steps.iter().any(|step| step.item.class == Class::EtcdState) {
             notes.push(
                 "this server had a managed etcd. If it was the only server, it creates the cluster again when \
-                 it starts. Otherwise, run `svcnet etcd reset` if the others are lost too, or `svcnet etcd \
-                 rejoin` after removing this one from them"
+                 it starts. Otherwise, run `svcnet stop` if it has started, and then `svcnet etcd reset` if \
+                 the others are lost too, or `svcnet etcd rejoin` after removing this one from them"
                     .to_string(),
             );
         } else if let Some(step) = self
@@ -245,8 +245,8 @@ impl Plan {
             match step.action {
                 Action::Skip => unrestored.push(path),
                 Action::Keep => notes.push(format!(
-                    "the volume {path:?} has data, which is kept. To return to that of the backup, move it away \
-                     and restore with --only-volumes"
+                    "the volume {path:?} has data, which is kept. To return to that of the backup, run \
+                     `svcnet stop`, move it away and restore with --only-volumes"
                 )),
                 Action::LeaveInTrash => notes.push(format!(
                     "the volume {path:?} is not restored, because its newer data is in the trash: `svcnet volume \
@@ -260,7 +260,8 @@ impl Plan {
             if !self.rebase(path).is_dir() {
                 notes.push(format!(
                     "the volume {path:?} is not restored, and its pods will wait: mount its disk, copy it there, \
-                     or continue without its data with `svcnet start-empty`"
+                     or continue without its data with `svcnet start-empty`{}",
+                    self.link_remedy(path)
                 ));
             }
         }

@@ -130,8 +130,9 @@ pub(super) fn lost_volume_message(parent: &Parent, volume: &Path) -> io::Result<
     Ok(match Trash::of(parent)?.find(volume)? {
         Some(entry) => format!("{path} is in the trash. Run `svcnet volume restore {}`", entry.id),
         None => format!(
-            "{path} is missing. Mount its disk, or run on the node `svcnet restore BACKUP --only-volumes`, or \
-             `svcnet start-empty {path}` to continue with an empty volume"
+            "{path} is missing. Mount its disk, or run on the node `svcnet stop`, `svcnet restore BACKUP \
+             --only-volumes` and `svcnet start`, or `svcnet start-empty {path}` to continue with an empty \
+             volume"
         ),
     })
 }

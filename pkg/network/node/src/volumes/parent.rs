@@ -110,8 +110,8 @@ impl Parent {
     /// Adds the remedy to the result of [`Self::absence`].
     pub(super) fn explain(&self, cause: &str) -> String {
         format!(
-            "{cause}. Mount its disk, or run on the node `svcnet restore BACKUP --only-volumes`, or \
-             `svcnet start-empty {}` to continue with empty volumes",
+            "{cause}. Mount its disk, or run on the node `svcnet stop`, `svcnet restore BACKUP \
+             --only-volumes` and `svcnet start`, or `svcnet start-empty {}` to continue with empty volumes",
             self.path.display()
         )
     }

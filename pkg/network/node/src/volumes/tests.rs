@@ -143,6 +143,7 @@ fn pods_wait_for_a_late_disk_even_on_a_reinstalled_host() {
         for (path, is_new) in [(&volume, false), (&node.parent.join("pvc-2_shop_new"), true)] {
             let error = node.provide(path, is_new).unwrap_err();
             assert!(error.contains("Mount its disk"), "{error}");
+            assert!(error.contains("`svcnet stop`, `svcnet restore"), "{error}");
         }
         assert_eq!(
             node.see(&volume, &observed(&volume, "Bound", "Delete")),
