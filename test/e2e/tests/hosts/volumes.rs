@@ -138,6 +138,31 @@ fn a_deleted_claim_is_brought_back_and_a_mount_in_its_volume_survives() {
 }
 
 #[test]
+fn a_disk_is_no_longer_missing_once_its_volumes_are_adopted_elsewhere() {
+    let machine = &mut server();
+    claim(machine, "db", "orders");
+    claim(machine, "old", "invoices");
+    machine.run(
+        r#"kubectl patch pv $(kubectl get pvc old -o jsonpath={.spec.volumeName}) \
+          -p '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}' && kubectl delete pod/old pvc/old"#,
+    );
+    machine.until("kubectl get pv", "Released");
+
+    machine.run(&format!(
+        "umount {PARENT} && mkdir /var/lib/moved && mount --bind /run/disk /var/lib/moved"
+    ));
+    machine.until("svcnet status || true", "VolumeDiskMissing");
+
+    machine.run("svcnet volume adopt --dir /var/lib/moved");
+    assert_eq!(content(machine, "db"), "orders");
+    machine.until(
+        "svcnet status >/run/status; test -s /run/status && ! grep VolumeDiskMissing /run/status && echo gone",
+        "gone",
+    );
+    assert_eq!(machine.run("cat /var/lib/moved/*_old/data"), "invoices");
+}
+
+#[test]
 fn a_volume_outlives_a_late_disk_a_new_node_name_and_its_cluster() {
     let machine = &mut server();
     claim(machine, "db", "orders");

@@ -20,6 +20,8 @@ pub(super) struct Host {
     pub(super) retention: Duration,
     pub(super) kubelet_configuration: fn(&Path) -> Option<Value>,
     pub(super) trash_changed: Arc<Notify>,
+    /// Signals that `svcnet volume` is about to write the PersistentVolume of a directory.
+    pub(super) volume_recovered: Arc<Notify>,
 }
 
 impl Host {
@@ -29,6 +31,7 @@ impl Host {
             retention: DEFAULT_RETENTION,
             kubelet_configuration: |_| None,
             trash_changed: Arc::default(),
+            volume_recovered: Arc::default(),
         }
     }
 

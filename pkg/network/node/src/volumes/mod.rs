@@ -52,6 +52,9 @@ pub use self::record::{Origin, RECORD_FILE, Record, directories, location};
 pub use self::storage_path::{InvalidStoragePath, StoragePath};
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay of the first check after a volume is adopted or restored. The command writes the objects later,
+/// so further checks follow, at delays that double up to [`RELEASE_INTERVAL`].
+const FOLLOW_UP_DELAY_MIN: Duration = Duration::from_secs(1);
 
 /// A claim of a pod on this node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -267,6 +270,7 @@ impl VolumeDirectories {
     async fn run_checks(&self) {
         const FAILURE: &str = "cannot check the directories of volumes, retrying";
         let mut interval = ticks::after_each(RELEASE_INTERVAL);
+        let mut follow_up = RELEASE_INTERVAL;
         let mut failures = Backoff::default();
         loop {
             let errors = match release::check_all(&self.host).await {
@@ -283,7 +287,17 @@ impl VolumeDirectories {
             for error in errors {
                 failures.failed(FAILURE, &reason(&*error));
             }
-            interval.tick().await;
+
+            loop {
+                tokio::select! {
+                    _ = interval.tick() => break,
+                    () = self.host.volume_recovered.notified() => follow_up = FOLLOW_UP_DELAY_MIN,
+                    () = tokio::time::sleep(follow_up), if follow_up < RELEASE_INTERVAL => {
+                        follow_up *= 2;
+                        break;
+                    }
+                }
+            }
         }
     }
 }

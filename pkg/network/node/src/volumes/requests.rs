@@ -75,8 +75,12 @@ pub(super) fn serve(host: &Host, routes: &Routes) {
         list(&own.context.data_dir, own.retention, &request)
     });
 
-    let data_dir = host.context.data_dir.clone();
-    routes.add_for_administrators(RECOVER, move |request| recover(&data_dir, &request));
+    let own = host.clone();
+    routes.add_for_administrators(RECOVER, move |request| {
+        let result = recover(&own.context.data_dir, &request);
+        own.volume_recovered.notify_one();
+        result
+    });
 
     let own = host.clone();
     routes.add_for_administrators(PURGE, move |request| {
