@@ -155,6 +155,7 @@ fn a_disk_is_no_longer_missing_once_its_volumes_are_adopted_elsewhere() {
 
     machine.run("svcnet volume adopt --dir /var/lib/moved");
     assert_eq!(content(machine, "db"), "orders");
+    machine.run("svcnet volume adopt --dir /var/lib/moved $(ls /var/lib/moved | sed -n 's/_.*_old$//p')");
     machine.until(
         "svcnet status >/run/status; test -s /run/status && ! grep VolumeDiskMissing /run/status && echo gone",
         "gone",

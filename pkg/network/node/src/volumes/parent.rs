@@ -107,23 +107,6 @@ impl Parent {
         }
     }
 
-    /// Returns the new path of a volume, if this directory is now at another recorded path and still has it.
-    /// The marker tells it from a directory with an older copy, such as that of a backup.
-    pub(super) fn find_moved(&self, record: &Record, volume: &Path) -> io::Result<Option<PathBuf>> {
-        let Some(registration) = self.registry().entries()?.remove(&self.dir) else {
-            return Ok(None);
-        };
-
-        for path in record.used_parents() {
-            let other = Self::new(&self.data_dir, path);
-            let is_same = Marker::read(&other.dir)?.is_some_and(|marker| marker.id == registration.id);
-            if is_same && other.has(volume)? {
-                return Ok(volume.file_name().map(|name| path.join(name)));
-            }
-        }
-        Ok(None)
-    }
-
     /// Adds the remedy to the result of [`Self::absence`].
     pub(super) fn explain(&self, cause: &str) -> String {
         format!(

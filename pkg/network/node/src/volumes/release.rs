@@ -122,37 +122,22 @@ pub(super) fn apply(
     let record = Record::read(data_dir)?;
     let is_retained = observed.is_some_and(|Observed { volume, .. }| {
         !volume.is_deleted_on_release
-            && volume
-                .path
-                .as_deref()
-                .is_some_and(|named| stands_for(&record, path, Path::new(named)))
+            && volume.path.as_deref() == path.to_str()
             && volume.provisioned_on.as_ref() == record.nodes.last()
     });
     // A node may not read the volumes of its former names, so it cannot tell whether they still exist.
     let may_be_needed = is_retained || (observed.is_none() && record.nodes.len() > 1);
-    let mut moved = None;
     let description = match parent.has(path)? {
         true if parent.absence(&record)?.is_some() => return Ok(Action::Leave),
         true => Some(parent.description(path)?),
-        // Backups and `svcnet status` must still notice that its disk is missing, unless it is elsewhere now.
-        false if may_be_needed && parent.absence(&record)?.is_some() => {
-            moved = parent.find_moved(&record, path)?;
-            if moved.is_none() {
-                return Ok(Action::Leave);
-            }
-            None
-        }
+        // Backups and `svcnet status` must still notice that its disk is missing.
+        false if may_be_needed && parent.absence(&record)?.is_some() => return Ok(Action::Leave),
         false => None,
     };
 
     let action = plan(&record, path, description.as_ref(), observed);
     match (action, description, observed) {
-        (Action::Forget, ..) => {
-            if let Some(moved) = moved {
-                Record::add(data_dir, &moved)?;
-            }
-            parent.forget(path)?;
-        }
+        (Action::Forget, ..) => parent.forget(path)?,
         (Action::Describe, _, Some(observed)) => {
             parent.describe(path, |description| description.update(&record.cluster, observed))?;
             parent.register(&record)?;
@@ -164,12 +149,6 @@ pub(super) fn apply(
         _ => {}
     }
     Ok(action)
-}
-
-/// Whether `path` is the node's record of the volume at `named`. The record of a volume without a claim follows
-/// its disk to another path, while its PersistentVolume keeps the old one.
-fn stands_for(record: &Record, path: &Path, named: &Path) -> bool {
-    named == path || (named.file_name() == path.file_name() && !record.volumes.contains(named))
 }
 
 fn discard(

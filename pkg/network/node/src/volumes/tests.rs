@@ -187,8 +187,8 @@ fn a_renamed_node_does_not_forget_the_volumes_of_a_missing_disk() {
     assert_eq!(Inventory::read(&node.data_dir).unwrap().missing, []);
 }
 
-/// Mounts the disk of [`Node::unmount`] elsewhere, and adopts one of its volumes. Returns the new parent.
-fn adopt_elsewhere(node: &Node, volume: &Path) -> PathBuf {
+/// Mounts the disk of [`Node::unmount`] elsewhere, and adopts one of its volumes.
+fn adopt_elsewhere(node: &Node, volume: &Path) {
     let parent = node.root.path().join("elsewhere");
     fs::rename(node.root.path().join("disk"), &parent).unwrap();
 
@@ -199,7 +199,6 @@ fn adopt_elsewhere(node: &Node, volume: &Path) -> PathBuf {
     };
     recover(&node.data_dir, &request).unwrap();
     node.see(volume, &observed(&request.path, "Bound", "Retain"));
-    parent
 }
 
 fn missing(node: &Node) -> Vec<PathBuf> {
@@ -208,55 +207,23 @@ fn missing(node: &Node) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_volume_without_a_claim_follows_its_disk_to_another_path() {
-    for is_renamed in [false, true] {
-        let node = Node::new();
-        let adopted = node.volume(1);
-        let retained = node.volume(2);
-        node.unmount();
-        if is_renamed {
-            Record::identify(&node.data_dir, "a", "n2").unwrap();
-        }
-        let released = observed(&retained, "Released", "Retain");
-        let readable = if is_renamed { None } else { Some(&released) };
-
-        let parent = adopt_elsewhere(&node, &adopted);
-        release::apply(&node.data_dir, &retained, readable, &|| false).unwrap();
-        assert!(missing(&node).is_empty(), "{:?}", missing(&node));
-
-        // It is missed at the new path too, even as the last volume there.
-        let moved = parent.join("pvc-2_shop_db");
-        Parent::new(&node.data_dir, &parent)
-            .forget(&parent.join("pvc-1_shop_db"))
-            .unwrap();
-        fs::rename(&parent, node.root.path().join("disk")).unwrap();
-        release::apply(&node.data_dir, &moved, readable, &|| false).unwrap();
-        assert_eq!(missing(&node), [parent]);
-    }
-}
-
-#[test]
-fn a_disk_stays_missing_while_a_volume_needs_its_old_path_or_may_be_on_it() {
-    // The second element is what did not reach the new path.
-    for (phase, left_behind) in [
-        ("Bound", None),
-        ("Released", Some("pvc-2_shop_db")),
-        ("Released", Some(svcnet_files::identity::MARKER_FILE)),
-    ] {
+fn a_disk_stays_missing_until_each_of_its_volumes_is_adopted_or_deleted() {
+    for phase in ["Bound", "Released"] {
         let node = Node::new();
         let adopted = node.volume(1);
         let other = node.volume(2);
-        if let Some(name) = left_behind {
-            fs::rename(node.parent.join(name), node.root.path().join("left")).unwrap();
-        }
         node.unmount();
 
+        // The other directory may be an outdated copy, so its volumes are not used without an adoption.
         adopt_elsewhere(&node, &adopted);
         assert_eq!(
             node.see(&other, &observed(&other, phase, "Retain")),
             Action::Leave
         );
-        assert_eq!(missing(&node), [node.parent]);
+        assert_eq!(missing(&node), std::slice::from_ref(&node.parent));
+
+        release::apply(&node.data_dir, &other, None, &|| false).unwrap();
+        assert!(missing(&node).is_empty(), "{:?}", missing(&node));
     }
 }
 
