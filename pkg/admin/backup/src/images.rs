@@ -1,13 +1,9 @@
 //! Finds the archives in the images folder, which a backup omits.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
 
-use svcnet_files::if_found;
-
-const FOLDER: &str = "images";
-/// The suffixes of the files that the agent does not import (`images::folder` in `svcnet-host-kubelet`).
-const IGNORED_SUFFIXES: [&str; 8] = [".tmp", ".part", ".partial", "~", ".sha256", ".sig", ".asc", ".md"];
+use svcnet_host_kubelet::images::{FOLDER, count_archives};
 
 /// An images folder that has archives. It displays as a line of the backup's summary.
 #[derive(Debug)]
@@ -34,19 +30,6 @@ impl OmittedImages {
     }
 }
 
-fn count_archives(dir: &Path) -> io::Result<usize> {
-    let mut archives = 0;
-    for entry in if_found(fs::read_dir(dir))?.into_iter().flatten() {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let is_ignored = name.starts_with('.') || IGNORED_SUFFIXES.iter().any(|end| name.ends_with(end));
-        if !is_ignored && !entry.path().is_dir() {
-            archives += 1;
-        }
-    }
-    Ok(archives)
-}
-
 impl fmt::Display for OmittedImages {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
@@ -61,6 +44,8 @@ impl fmt::Display for OmittedImages {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

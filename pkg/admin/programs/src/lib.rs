@@ -35,4 +35,5 @@ pub use offer::Offer;
 pub use protocol::{BinaryOffer, ServerOffer};
 pub use publish::{ManagedEtcd, Publisher};
 pub use server::Server;
+pub use shell::quote;
 pub use sources::{Choice, Sources, release_urls, write_bundle};

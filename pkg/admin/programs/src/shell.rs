@@ -65,7 +65,8 @@ pub(crate) fn script(variables: &[(&str, &str)]) -> String {
     script + SCRIPT + "}\n"
 }
 
-fn quote(word: &str) -> String {
+/// Quotes a word for a POSIX shell, unless it needs no quotes.
+pub fn quote(word: &str) -> String {
     let is_plain = word
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"+,-./:=_".contains(&byte));

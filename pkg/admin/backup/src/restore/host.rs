@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use kube::config::Kubeconfig;
 use svcnet_files::identity::{Marker, Registry};
+use svcnet_programs::quote;
 use svcnet_runtime::node_of;
 
 use super::{Plan, Scope, is_missing_or_empty};
@@ -138,8 +139,8 @@ impl Plan {
                 };
                 sentences.push(format!(
                     ". {name} was a link: {first}create it again with `ln -s {} {}`",
-                    shell_word(target),
-                    shell_word(link)
+                    quote(&target.to_string_lossy()),
+                    quote(&link.to_string_lossy())
                 ));
             }
         }
@@ -212,18 +213,6 @@ impl Plan {
         }
         Ok(None)
     }
-}
-
-/// Quotes a path, if needed, for a command that users paste into a shell.
-fn shell_word(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    if text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
-    {
-        return text.into_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 fn authority(kubeconfig: &[u8]) -> Option<String> {

@@ -43,6 +43,11 @@ pub(super) fn scan(dir: &Path) -> io::Result<Folder> {
     Ok(folder)
 }
 
+/// Counts the files in `dir` that the agent imports.
+pub fn count_archives(dir: &Path) -> io::Result<usize> {
+    Ok(scan(dir)?.len())
+}
+
 pub(super) fn is_being_written(path: &Path) -> bool {
     let Ok(modified) = fs::metadata(path).and_then(|file| file.modified()) else {
         return false;

@@ -20,12 +20,15 @@ use svcnet_cni::cri::Error;
 use svcnet_runtime::feature::{Feature, Problem, ProblemId};
 use svcnet_runtime::{Context, Health, ticks};
 
+pub use self::folder::count_archives;
 use self::plan::{Fingerprint, Folder, ImportedArchive, Operation, Record};
 pub use self::sandbox::provide_sandbox_image;
 use self::store::{ImageList, PinState, Store};
 pub use crate::image_name::ImageName;
 use crate::{Files, host_programs};
 
+/// The name of the images folder in the data directory.
+pub const FOLDER: &str = "images";
 const PERIOD: Duration = Duration::from_secs(5);
 /// The delay before an unchanged archive is imported again, which doubles with each attempt. It limits the
 /// work for a corrupt archive, and for images that an old containerd keeps losing on a full disk.
@@ -64,7 +67,7 @@ impl Importer {
 
         Self {
             node: node.to_string(),
-            dir: data_dir.join("images"),
+            dir: data_dir.join(FOLDER),
             record: serde_json::from_slice(&record).unwrap_or_default(),
             files,
             cri_socket,
