@@ -366,7 +366,10 @@ fn a_restore_names_the_target_of_a_link_to_a_missing_disk() {
     let data_dir = fixture.path("old/data");
     let host = Host::new(&data_dir, &data_dir, &data_dir, false).unwrap();
     fixture.contents.links = host.links(&fixture.contents.items, &[]);
-    fixture.contents.mount_points.insert(link.clone(), disk.clone());
+    // The data directory sorts first, and must not hide the link.
+    for dir in [&data_dir, &link] {
+        fixture.contents.mount_points.insert(dir.clone(), disk.clone());
+    }
     fixture.back_up();
     fs::rename(&data_dir, fixture.path("lost data")).unwrap();
     fs::rename(&disk, fixture.path("lost disk")).unwrap();
@@ -380,8 +383,10 @@ fn a_restore_names_the_target_of_a_link_to_a_missing_disk() {
     let command = format!("`ln -s '{}' {}`", target.display(), link.display());
     let error = plan(&options).unwrap_err().to_string();
     assert!(error.contains(&command), "{error}");
+    assert!(error.contains("data belongs on the disk"), "{error}");
 
     options.skips_volumes = true;
+    options.allows_missing_disks = true;
     let notes = plan(&options).unwrap().notes();
     assert!(notes[0].contains(&command), "{notes:?}");
 

@@ -1,8 +1,8 @@
 //! Compares a backup with what has survived on the host.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use anyhow::{Context as _, bail, ensure};
 use kube::config::Kubeconfig;
@@ -97,24 +97,50 @@ impl Plan {
             }
         }
 
+        // A directory sorts before its content, which needs no mention of its own.
+        let mut misplaced: Vec<(&Path, PathBuf)> = Vec::new();
         for path in paths {
-            if let Some(point) = self.missing_mount_point(path)? {
-                let mut links = self.link_remedy(path);
-                // The backup of an earlier release records no links.
-                if links.is_empty() && !path.starts_with(&point) {
-                    links.push_str(", and create any link to it again");
-                }
-                bail!(
-                    "nothing was restored, because {} belongs on the disk at {}, but is not on it. Mount that \
-                     disk or its replacement{links}. To do without the disk, run `svcnet restore {} \
-                     --allow-missing-disks`",
-                    path.display(),
-                    point.display(),
-                    self.file.display()
-                );
+            if !misplaced.iter().any(|(dir, _)| path.starts_with(dir))
+                && let Some(point) = self.missing_mount_point(path)?
+            {
+                misplaced.push((path, point));
             }
         }
+        ensure!(misplaced.is_empty(), self.explain_missing_disks(&misplaced));
         Ok(())
+    }
+
+    /// Describes all paths that are not on their disks, each given with the mount point of that disk.
+    fn explain_missing_disks(&self, misplaced: &[(&Path, PathBuf)]) -> String {
+        let mut causes = Vec::new();
+        let mut links = Vec::new();
+        for (path, point) in misplaced {
+            causes.push(format!(
+                "{} belongs on the disk at {}, but is not on it",
+                path.display(),
+                point.display()
+            ));
+
+            let mut remedy = self.link_remedy(path);
+            // The backup of an earlier release records no links.
+            if remedy.is_empty() && !path.starts_with(point) {
+                remedy = format!(". Create the link from {} to the disk again", path.display());
+            }
+            if !links.contains(&remedy) {
+                links.push(remedy);
+            }
+        }
+
+        // On a new host, svcnet is not on the PATH yet.
+        let program = env::args_os().next().unwrap_or_else(|| "svcnet".into());
+        format!(
+            "nothing was restored, because {}. Check that each disk or its replacement is mounted{}. To do \
+             without them, run `{} restore {} --allow-missing-disks`",
+            causes.join(", and "),
+            links.concat(),
+            quote(&program.to_string_lossy()),
+            quote(&self.file.to_string_lossy())
+        )
     }
 
     /// Sentences to append to a message: the targets of the links that lead to a path, and how to create those
