@@ -29,6 +29,6 @@ pub fn node_address_remedy(cluster: &Cluster, service: &Service) -> &'static str
         "run a ready pod of the Service on a node where its ports are free, or set externalTrafficPolicy \
          to Cluster"
     } else {
-        "free the port on a node, or change spec.ports"
+        "free the port on a node, change spec.ports, or recreate the Service with an address from a pool"
     }
 }
