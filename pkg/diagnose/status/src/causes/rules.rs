@@ -29,6 +29,7 @@ pub(super) fn direct_causes(findings: &[Finding], local_server: Option<&str>) ->
                 .filter(|finding| finding.id == Id::EtcdMemberFailed);
             cause.id == Id::EtcdDown && failed.all(|member| member.node == cause.node)
         }),
+        Id::OverlayRouteMissing => findings.iter().position(|cause| is_awaited_peer(cause, effect)),
         _ => {
             // A server's own features, such as manifests, name no node.
             let node = effect
@@ -62,6 +63,16 @@ pub(super) fn direct_causes(findings: &[Finding], local_server: Option<&str>) ->
         .iter()
         .map(|effect| blocked_path(effect).or_else(|| direct_cause(effect)))
         .collect()
+}
+
+/// Every node lacks a route to a new one until the controllers have assigned its pod CIDR.
+fn is_awaited_peer(cause: &Finding, effect: &Finding) -> bool {
+    cause.id == Id::RoleNotReady
+        && mentions(cause, &["waiting for a pod cidr"])
+        && cause
+            .node
+            .as_ref()
+            .is_some_and(|peer| mentions(effect, &[&format!("pods of {peer}: its node has no pod cidr")]))
 }
 
 fn stops_api(cause: &Finding, effect: &Finding, is_on_server: bool) -> bool {
@@ -240,4 +251,37 @@ fn reports_failed_write(finding: &Finding) -> bool {
 fn mentions(finding: &Finding, phrases: &[&str]) -> bool {
     let text = finding.cause.to_lowercase();
     phrases.iter().any(|phrase| text.contains(phrase))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_routes_to_a_node_that_waits_for_its_pod_cidr_are_its_consequences() {
+        let no_route = |text: &str| {
+            Finding::of_node(
+                Id::OverlayRouteMissing,
+                "n1",
+                format!("no route to pods of {text}"),
+            )
+        };
+        let findings = [
+            Finding::of_node(
+                Id::RoleNotReady,
+                "n2",
+                "not ready: overlay: waiting for a pod CIDR for this node",
+            ),
+            Finding::of_node(Id::RoleNotReady, "n3", "not ready: proxy: starting"),
+            no_route("n2: its Node has no pod CIDR"),
+            no_route("n22: its Node has no pod CIDR"),
+            no_route("n3: its Node has no pod CIDR"),
+            no_route("n2: its pod CIDR 10.244.1.0/24 is also assigned to another Node"),
+        ];
+
+        assert_eq!(
+            direct_causes(&findings, None),
+            [None, None, Some(0), None, None, None]
+        );
+    }
 }
