@@ -41,6 +41,7 @@ use crate::cluster::{Cluster, Error};
 use crate::files::Files;
 pub use crate::generation::mark_outdated;
 use crate::generation::{Age, Generation};
+use crate::problem::ConflictFilter;
 use crate::watcher::Watcher;
 
 const FOLDER: &str = "manifests";
@@ -57,6 +58,7 @@ pub struct AutoDeploy {
     files: Files,
     absences: AbsenceTracker,
     generation: Generation,
+    conflicts: ConflictFilter,
     /// Whether a file has changed since the generation advanced.
     has_changed: bool,
     has_embedded_store: bool,
@@ -72,6 +74,7 @@ impl AutoDeploy {
             files: Files::default(),
             absences: AbsenceTracker::default(),
             generation: Generation::read(&context.data_dir),
+            conflicts: ConflictFilter::default(),
             has_changed: false,
             has_embedded_store: false,
         }
@@ -161,10 +164,13 @@ impl AutoDeploy {
         Ok(())
     }
 
-    fn report(&self) {
+    fn report(&mut self) {
+        let mut by_file = self.files.problems();
+        self.conflicts.apply(&mut by_file);
+
         let node = &self.context.node_name;
         let mut problems = Vec::new();
-        for (file, file_problems) in self.files.problems() {
+        for (file, file_problems) in by_file {
             for problem in file_problems.iter().take(PROBLEMS_MAX) {
                 problems.push(problem.report(node, &self.folder, file));
             }

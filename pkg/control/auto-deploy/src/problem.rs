@@ -1,5 +1,6 @@
 //! The problems of a manifest file, and their messages in `svcnet status`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use svcnet_runtime::feature::{self, ProblemId};
@@ -10,6 +11,8 @@ use crate::manifest::{ObjectRef, Truncation};
 
 /// Limits the size of the node's report: a rejected object can have hundreds of errors.
 const CAUSE_CHARS_MAX: usize = 600;
+/// How many passes in a row may lose a race for a record before that is reported.
+const SILENT_CONFLICTS_MAX: usize = 3;
 const RETRIED: &str = "svcnet keeps retrying";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +45,10 @@ impl Problem {
             self,
             Self::Invalid(_) | Self::DeletionsSuspended(..) | Self::Warning(_) | Self::Duplicate(..)
         )
+    }
+
+    fn is_record_conflict(&self) -> bool {
+        matches!(self, Self::RecordUnavailable(Error::Status { code, .. }) if *code == http::StatusCode::CONFLICT)
     }
 
     pub(crate) fn report(&self, node: &str, folder: &Path, file: &str) -> feature::Problem {
@@ -130,6 +137,30 @@ impl Problem {
     }
 }
 
+/// Hides conflicts on records unless they persist. Servers that get the same edit write its record at the
+/// same time, and the loser succeeds in its next pass.
+#[derive(Debug, Default)]
+pub(crate) struct ConflictFilter {
+    consecutive_passes: usize,
+}
+
+impl ConflictFilter {
+    /// `problems` are those of one pass, by file.
+    pub(crate) fn apply(&mut self, problems: &mut BTreeMap<&str, Vec<Problem>>) {
+        if !problems.values().flatten().any(Problem::is_record_conflict) {
+            self.consecutive_passes = 0;
+            return;
+        }
+
+        self.consecutive_passes += 1;
+        if self.consecutive_passes <= SILENT_CONFLICTS_MAX {
+            for of_file in problems.values_mut() {
+                of_file.retain(|problem| !problem.is_record_conflict());
+            }
+        }
+    }
+}
+
 fn remedy_for(object: &ObjectRef, error: &Error) -> &'static str {
     match error {
         Error::NoSuchKind(_) if object.group() == "helm.cattle.io" => {
@@ -162,6 +193,25 @@ mod tests {
             },
         };
         problem.cause()
+    }
+
+    #[test]
+    fn a_conflict_on_a_record_is_reported_only_if_it_persists() {
+        let mut filter = ConflictFilter::default();
+        let mut is_reported = |code: u16| {
+            let error = Error::Status {
+                code: code.try_into().unwrap(),
+                message: String::new(),
+            };
+            let mut problems = BTreeMap::from([("site.yaml", vec![Problem::RecordUnavailable(error)])]);
+            filter.apply(&mut problems);
+            !problems["site.yaml"].is_empty()
+        };
+
+        assert_eq!(
+            [409, 409, 409, 409, 500, 409].map(&mut is_reported),
+            [false, false, false, true, true, false]
+        );
     }
 
     #[test]
