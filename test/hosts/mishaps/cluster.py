@@ -46,6 +46,7 @@ class Cluster:
         self.era = 0
         self.uid = ""
         self.secrets = Ledger("Secrets")
+        self.manifest = ""
         # The number of the manifest's last edit, and the UIDs of the ConfigMaps that it lists.
         self.edition = 0
         self.pages: dict[str, str] = {}
@@ -114,13 +115,9 @@ class Cluster:
             metadata = {"name": name, "namespace": "default"}
             objects.append({"kind": "ConfigMap", "metadata": metadata, "data": {"edition": str(edition)}})
 
+        self.manifest = "".join(f"---\n{json.dumps({'apiVersion': 'v1', **item})}\n" for item in objects)
         for server in self.servers:
-            draft = server.manifest.with_name(".draft.yaml")
-            with draft.open("w") as file:
-                file.writelines(f"---\n{json.dumps({'apiVersion': 'v1', **item})}\n" for item in objects)
-                file.flush()
-                os.fsync(file)
-            draft.replace(server.manifest)
+            self.copy_manifest(server)
 
         def page_uid() -> str | None:
             found = self.config_maps()
@@ -128,6 +125,14 @@ class Cluster:
 
         self.pages[page] = eventually(f"edition {edition} of the manifest is applied", page_uid)
         self.edition = edition
+
+    def copy_manifest(self, server: Server) -> None:
+        draft = server.manifest.with_name(".draft.yaml")
+        with draft.open("w") as file:
+            file.write(self.manifest)
+            file.flush()
+            os.fsync(file)
+        draft.replace(server.manifest)
 
     def config_maps(self) -> dict[str, Object]:
         return self.api.items("/api/v1/namespaces/default/configmaps")
@@ -183,7 +188,7 @@ class Cluster:
         """Waits until everything works, and compares it with the model."""
         for server in self.servers:
             server.wait()
-            self._check_objects(server)
+            self.check_objects(server)
         for server in self.servers:
             if server.application.is_detached:
                 server.reattach_volume()
@@ -214,7 +219,7 @@ class Cluster:
         addresses = {endpoint["addresses"][0] for endpoint in found.get("endpoints") or []}
         return addresses == {server.host.address for server in self.servers}
 
-    def _check_objects(self, server: Server) -> None:
+    def check_objects(self, server: Server) -> None:
         secrets = server.api.items(f"{OBJECTS}/secrets").values()
         numbers = {int(base64.b64decode(found["data"]["number"])) for found in secrets}
         self.secrets.check(self.secrets.owed(), numbers, f"in the API of {server.name}")

@@ -120,6 +120,22 @@ class FromCopy(Mishap):
         self.server.run("systemctl stop svcnet-server")
         self.server.run(f"SVCNET_TOKEN={token} svcnet config set server && svcnet etcd rejoin")
 
+    def catch_up(self) -> None:
+        """Waits until one of several servers is a member again, and replaces its outdated manifest."""
+        peer = self.cluster.peer(self.server)
+        wait_until("all members are healthy", lambda: self.cluster.has_all_members(peer))
+        if not self.server.manifest.exists() or self.server.manifest.read_text() == self.cluster.manifest:
+            return
+
+        def has_read_manifest() -> bool:
+            status = self.server.host.attempt("svcnet status").stdout
+            return "has applied another version" in status or f"Manifests on {self.server.node}: 1 of 1" in status
+
+        # An earlier replacement would hide whether the old file reverts objects.
+        wait_until(f"{self.server.name} has read its old manifest", has_read_manifest, interval=2)
+        self.cluster.check_objects(peer)
+        self.cluster.copy_manifest(self.server)
+
 
 class Rollback(FromCopy):
     """A virtual machine returns to an image of its system and data disks. `all` includes the volumes' disk."""
@@ -184,6 +200,8 @@ class Rollback(FromCopy):
         if self.must_rejoin():
             self.rejoin()
             self.server.start()
+        if self.cluster.has_etcd:
+            self.catch_up()
 
 
 class Restore(FromCopy):
@@ -250,9 +268,12 @@ class Restore(FromCopy):
         else:
             self.server.stop()
             self.server.run(f"svcnet restore {self.file()} {'--only-volumes' if self.variant == 'volumes' else ''}")
-        if self.cluster.has_etcd and self.variant != "volumes":
+        must_rejoin = self.cluster.has_etcd and self.variant != "volumes"
+        if must_rejoin:
             self.rejoin()
         self.server.start()
+        if must_rejoin:
+            self.catch_up()
 
 
 class Trial(Mishap):
