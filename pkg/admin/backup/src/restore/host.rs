@@ -97,11 +97,13 @@ impl Plan {
             }
         }
 
-        // A directory sorts before its content, which needs no mention of its own.
+        // A directory sorts before its content, which needs a mention only if it has another disk.
         let mut misplaced: Vec<(&Path, PathBuf)> = Vec::new();
         for path in paths {
-            if !misplaced.iter().any(|(dir, _)| path.starts_with(dir))
-                && let Some(point) = self.missing_mount_point(path)?
+            if let Some(point) = self.missing_mount_point(path)?
+                && !misplaced
+                    .iter()
+                    .any(|(dir, disk)| path.starts_with(dir) && *disk == point)
             {
                 misplaced.push((path, point));
             }
