@@ -304,7 +304,8 @@ catalogue! {
         "restore the access to the DNS provider, or delete the record";
     ClusterPolicyInvalid: Error, Feature, "ClusterNetworkPolicy is not enforced as written", "correct the policy";
 
-    VolumeDiskMissing: Error, Volume, "Disk of volumes is missing", "mount it, or start with empty volumes";
+    VolumeDiskMissing: Error, Volume, "Disk of volumes is missing",
+        "mount it, run `svcnet volume adopt --dir` with its new path, or start with empty volumes";
     VolumeNodeGone: Error, Volume, "Volume is tied to a node that is gone", "adopt it on its new node";
     DataDirectoryMissing: Error, Host, "Data directory is missing",
         "mount its disk, restore a backup, or continue without it: svcnet start-empty DIR";

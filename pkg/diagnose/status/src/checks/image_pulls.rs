@@ -128,7 +128,7 @@ fn finding(registry: &str, fault: PullFault, group: Group<'_>) -> Finding {
         PullFault::Access => {
             "correct the image's name, or the credentials in imagePullSecrets or registries.yaml"
         }
-        PullFault::UnknownImage => "correct the image's name or tag",
+        PullFault::UnknownImage => "correct the image's name or tag, or put its archive in the images folder",
         PullFault::Connection | PullFault::Other => Id::ImagePullFailed.remedy(),
     };
     let why = match findings::pull_error(group.message) {
