@@ -26,7 +26,7 @@ pub enum EvalError {
 pub(crate) type Result<T, E = EvalError> = std::result::Result<T, E>;
 
 /// A problem at a byte offset of the source.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Issue {
     pub(crate) offset: u32,
     pub(crate) message: String,

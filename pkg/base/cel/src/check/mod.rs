@@ -131,7 +131,10 @@ impl Checker<'_> {
         let declared = match target {
             Type::Map(_, values) => Some((**values).clone()),
             Type::Object(object) => object.field(field).map(Type::erased),
-            Type::Opaque(opaque) if !matches!(opaque, Opaque::Ip | Opaque::Cidr) => None,
+            // Kubernetes declares these as messages, but does not register them.
+            Type::Opaque(opaque) if !matches!(opaque, Opaque::Ip | Opaque::Cidr) => {
+                Some(self.report(expr.offset, format!("unexpected failed resolution of '{target}'")))
+            }
             Type::Dyn | Type::Error | Type::Param(_) => {
                 self.types.assign(&Type::Dyn, target);
                 Some(Type::Dyn)
@@ -347,10 +350,16 @@ impl Checker<'_> {
             return Type::Error;
         };
 
+        let earlier_issues = self.issues.len();
         self.check(value);
 
         let local = match &expr.kind {
-            Kind::MapOptional { name, .. } => (name.clone(), self.unwrap_optional(value, expr.offset)),
+            Kind::MapOptional { name, .. } => {
+                // In cel-go, the macro expands to two copies of its receiver.
+                self.issues.extend_from_within(earlier_issues..);
+                self.issues.truncate(ISSUES_MAX);
+                (name.clone(), self.unwrap_optional(value, expr.offset))
+            }
             Kind::Bind(name) => (name.clone(), value.ty.clone()),
             _ => return Type::Error,
         };

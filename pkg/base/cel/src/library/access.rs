@@ -212,7 +212,10 @@ fn is_zero(value: &Value<'_>) -> bool {
         Value::Null | Value::Bool(false) | Value::Int(0) | Value::Uint(0) | Value::Duration(0) => true,
         Value::Double(value) => *value == 0.0,
         Value::String(text) => text.is_empty(),
-        Value::Bytes(_) | Value::List(_) | Value::Map(_) => value.size() == 0,
+        Value::Bytes(bytes) => bytes.is_empty(),
+        // Kubernetes' `unstructuredList` and `unstructuredMap` lack cel-go's trait `Zeroer`.
+        Value::List(list) => list.is_empty() && !list.has_schema(),
+        Value::Map(map) => map.is_empty() && !map.has_schema(),
         // Go's zero time is the start of the year 1.
         Value::Timestamp(timestamp) => timestamp.plus(-1).is_none(),
         _ => false,

@@ -140,6 +140,11 @@ fn equal_lists<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Resu
 
 /// `left + right`, according to the [`ListKind`] of `left`.
 pub(crate) fn concatenate<'a>(left: &List<'a>, right: &List<'a>, meter: &mut Meter) -> Result<List<'a>> {
+    // The schema decides whether the result is a zero value.
+    if left.is_empty() && right.is_empty() {
+        return Ok(if left.has_schema() { left } else { right }.clone());
+    }
+
     let added = right.to_vec(meter)?;
     if *left.kind() == ListKind::Atomic {
         let mut items = left.to_vec(meter)?;

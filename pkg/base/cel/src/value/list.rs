@@ -62,6 +62,10 @@ impl<'a> List<'a> {
         }
     }
 
+    pub(crate) fn has_schema(&self) -> bool {
+        matches!(self.0, Storage::Json(_, Type::List(..)))
+    }
+
     pub(super) fn depth(&self) -> u8 {
         match &self.0 {
             Storage::Json(..) => 0,

@@ -116,6 +116,10 @@ impl<'a> Map<'a> {
         Self(Storage::Lazy(fields))
     }
 
+    pub(crate) fn has_schema(&self) -> bool {
+        matches!(self.0, Storage::Json(_, Type::Map(..) | Type::Object(_)))
+    }
+
     pub(super) fn depth(&self) -> u8 {
         match &self.0 {
             Storage::Owned(owned) => owned.depth,

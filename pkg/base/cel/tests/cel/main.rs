@@ -5,7 +5,8 @@ mod fixture;
 mod host;
 mod limits;
 
-use svcnet_cel::Value;
+use serde_json::json;
+use svcnet_cel::{Budget, Env, Type, Value};
 
 fn cases(file: &str) -> impl Iterator<Item = &str> {
     file.lines()
@@ -58,6 +59,40 @@ fn a_compile_error_quotes_its_line() {
         error.to_string(),
         "ERROR: <input>:2:7: undefined field 'x'\n |   self.x\n | ......^"
     );
+}
+
+#[test]
+fn an_error_in_the_receiver_of_opt_map_is_reported_twice() {
+    for name in ["optMap", "optFlatMap"] {
+        let error = fixture::compile(&format!("self.x.{name}(v, self.?y)")).unwrap_err();
+        let count = |message| error.to_string().matches(message).count();
+
+        assert_eq!(count("undefined field 'x'"), 2, "{error}");
+        assert_eq!(count("undefined field 'y'"), 1, "{error}");
+    }
+}
+
+#[test]
+fn empty_collections_are_zero_values_only_without_a_schema() {
+    let list = Type::list(Type::Int);
+    let map = Type::map(Type::String, Type::Int);
+    for (json, declared, source) in [
+        (json!({}), &map, "self"),
+        (json!([]), &list, "self"),
+        (json!([]), &list, "self + []"),
+        (json!([]), &list, "[] + self"),
+    ] {
+        for (declared, has_value) in [(declared, true), (&Type::Dyn, false)] {
+            let program = Env::kubernetes()
+                .variable("self", declared.clone())
+                .compile(&format!("optional.ofNonZeroValue({source}).hasValue()"))
+                .unwrap();
+            let variables = [("self", Value::typed(&json, declared).unwrap())];
+            let result = program.eval(&variables, &mut Budget::new(Budget::PER_REQUEST));
+
+            assert_eq!(result.unwrap().as_bool(), Some(has_value), "{source}: {declared}");
+        }
+    }
 }
 
 /// The numbers are those of kube-apiserver 1.34.3.
