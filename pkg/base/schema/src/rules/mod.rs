@@ -386,7 +386,11 @@ impl Evaluator<'_> {
         if !is_tolerated {
             self.report.push(error);
         } else if self.warnings.len() < ERRORS_MAX {
-            self.warnings.push(truncate_error(error).to_string());
+            let warning = truncate_error(error).to_string();
+            // As in apimachinery's `NewWarningHeader`.
+            if !warning.contains(char::is_control) {
+                self.warnings.push(warning);
+            }
         }
     }
 }
