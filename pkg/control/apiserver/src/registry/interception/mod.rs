@@ -3,6 +3,7 @@
 
 mod configuration;
 mod context;
+mod custom_scale;
 mod denials;
 mod exemptions;
 mod mutating_policies;

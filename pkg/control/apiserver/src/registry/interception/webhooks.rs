@@ -13,6 +13,7 @@ use svcnet_api::{ApiError, Kind};
 
 use super::configuration::Hook;
 use super::context::{Context, VersionedObjects};
+use super::custom_scale::{conversion_error, is_custom_scale};
 use super::patches::{decode_unpruned, default_built_in};
 use crate::budget::too_many_requests;
 use crate::object::patch::{self, PatchKind};
@@ -37,6 +38,13 @@ struct ReviewWithPatch {
 #[derive(Deserialize)]
 struct ResponsePatch {
     patch: String,
+}
+
+/// The result of a webhook's patch, in the request's version.
+struct Patched {
+    object: Value,
+    /// Fails the request, unless a later webhook corrects the object.
+    deferred_error: Option<ApiError>,
 }
 
 /// The mutating webhooks of one request.
@@ -65,6 +73,7 @@ impl<'a> Mutator<'a> {
     ) -> Result<bool, ApiError> {
         let context = self.context;
         let mut has_changed = false;
+        let mut deferred_error = None;
         for (index, hook) in self.hooks.iter().enumerate() {
             if round > 0 && self.states[index] != Reinvocation::Due {
                 continue;
@@ -83,7 +92,7 @@ impl<'a> Mutator<'a> {
                 Ok(operations) => apply(context, hook, &versioned, operations).await.map(Some),
                 Err(error) => Err(error),
             };
-            let is_changed = matches!(&patched, Ok(Some(patched)) if Some(patched) != new.as_deref());
+            let is_changed = matches!(&patched, Ok(Some(patched)) if Some(&patched.object) != new.as_deref());
             let record = json!({
                 "configuration": hook.configuration,
                 "webhook": hook.webhook.name,
@@ -91,9 +100,12 @@ impl<'a> Mutator<'a> {
             });
             context.write.recorder.annotate(key, record.to_string());
 
-            if let Some(mut patched) = patched?
+            if let Some(patched) = patched?
                 && let Some(new) = new.as_deref_mut()
             {
+                deferred_error = patched.deferred_error;
+                let mut patched = patched.object;
+
                 // As in Kubernetes, the removal of a default still counts as a change.
                 let kind = context.write.kind;
                 if is_changed && kind.defined.is_none() && patched["kind"] == kind.kind {
@@ -111,7 +123,7 @@ impl<'a> Mutator<'a> {
             }
         }
 
-        Ok(has_changed)
+        deferred_error.map_or(Ok(has_changed), Err)
     }
 
     /// Records that the object has changed since the webhooks that were called have seen it.
@@ -257,14 +269,13 @@ async fn exchange(
         .map_err(|error| CallError::Failed(error.to_string()))
 }
 
-/// Patches the object that the webhook has seen, and returns it decoded, in the request's version.
-/// The failure policy does not cover these errors.
+/// Patches the object that the webhook has seen, and decodes it. The failure policy does not cover these errors.
 async fn apply(
     context: &Context<'_>,
     hook: &Hook,
     versioned: &VersionedObjects<'_>,
     operations: Vec<Value>,
-) -> Result<Value, ApiError> {
+) -> Result<Patched, ApiError> {
     let Some(original) = versioned.objects().new else {
         let why = "attempted to modify the object, which is not supported for this operation";
         return Err(patch_error(hook, why));
@@ -297,11 +308,23 @@ async fn apply(
             .await?;
     }
 
-    decode_unpruned(requested_kind, &mut patched, |object| {
+    let undecoded = is_custom_scale(requested_kind, &patched).then(|| patched.clone());
+    let decoded = decode_unpruned(requested_kind, &mut patched, |object| {
         context.registry.normalize(context.write, object)
     })
-    .map_err(|error| patch_error(hook, &format!("returned a patch with an invalid result: {error}")))?;
-    Ok(patched)
+    .map_err(|error| patch_error(hook, &format!("returned a patch with an invalid result: {error}")));
+
+    match (decoded, undecoded) {
+        (Ok(()), _) => Ok(Patched {
+            object: patched,
+            deferred_error: None,
+        }),
+        (Err(error), Some(object)) => Ok(Patched {
+            object,
+            deferred_error: Some(conversion_error(error)),
+        }),
+        (Err(error), None) => Err(error),
+    }
 }
 
 fn patch_error(hook: &Hook, why: &str) -> ApiError {

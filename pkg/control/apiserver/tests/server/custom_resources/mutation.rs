@@ -125,8 +125,38 @@ async fn an_unknown_field_reaches_the_next_webhook_but_is_not_stored() {
     add_policy(&server, "widgets/scale").await;
     let reply = merge(&server, &format!("{path}/scale"), &change).await;
     assert_eq!(reply.assert_code(200)["spec"], json!({"replicas": 5}));
+}
 
-    mock.reply_with_patch(&json!([{"op": "add", "path": "/spec/replicas", "value": "3"}]));
-    let reply = merge(&server, &format!("{path}/scale"), &change).await;
-    reply.assert_refused(500, "returned a patch with an invalid result");
+#[tokio::test]
+async fn a_mistyped_scale_is_refused_after_the_last_webhook() {
+    let server = server_with_widgets().await;
+    create(&server, WIDGETS, widget("a", &json!({"replicas": 1}))).await;
+    let mock = Mock::start().await;
+    add_webhooks(&server, &mock).await;
+
+    let change = json!({"spec": {"replicas": 2}});
+    for (path, value, why) in [
+        ("/spec/replicas", json!("3"), "unrecognized type: int32"),
+        ("/spec", json!(true), "cannot restore struct from: bool"),
+        ("/metadata/labels", json!(1), "cannot restore map from int64"),
+        ("/metadata/finalizers", json!({}), "cannot restore slice from map"),
+    ] {
+        mock.reply_with_patch(&json!([{"op": "add", "path": path, "value": value}]));
+        let reply = merge(&server, &format!("{WIDGETS}/a/scale"), &change).await;
+
+        reply.assert_refused(500, &format!("to autoscaling/v1, Kind=Scale: {why}"));
+        assert_eq!(reply.body["reason"], json!(null));
+        let cause = reply.body["details"]["causes"][0]["message"].as_str().unwrap();
+        let field = path[1..].replace('/', ".");
+        assert!(
+            cause.starts_with("admission webhook \"a.") && cause.contains(&field),
+            "{cause}"
+        );
+
+        let seen = &mock.calls()[1].review["request"]["object"];
+        assert_eq!(seen.pointer(path), Some(&value));
+    }
+
+    let stored = server.get(&format!("{WIDGETS}/a")).await.body;
+    assert_eq!(stored["spec"]["replicas"], 1);
 }
