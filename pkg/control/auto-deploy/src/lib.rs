@@ -41,7 +41,7 @@ use crate::cluster::{Cluster, Error};
 use crate::files::Files;
 pub use crate::generation::mark_outdated;
 use crate::generation::{Age, Generation};
-use crate::problem::ConflictFilter;
+use crate::problem::TransientFilter;
 use crate::watcher::Watcher;
 
 const FOLDER: &str = "manifests";
@@ -58,7 +58,7 @@ pub struct AutoDeploy {
     files: Files,
     absences: AbsenceTracker,
     generation: Generation,
-    conflicts: ConflictFilter,
+    transients: TransientFilter,
     /// Whether a file has changed since the generation advanced.
     has_changed: bool,
     has_embedded_store: bool,
@@ -74,7 +74,7 @@ impl AutoDeploy {
             files: Files::default(),
             absences: AbsenceTracker::default(),
             generation: Generation::read(&context.data_dir),
-            conflicts: ConflictFilter::default(),
+            transients: TransientFilter::default(),
             has_changed: false,
             has_embedded_store: false,
         }
@@ -166,7 +166,7 @@ impl AutoDeploy {
 
     fn report(&mut self) {
         let mut by_file = self.files.problems();
-        self.conflicts.apply(&mut by_file);
+        self.transients.apply(&mut by_file, Instant::now());
 
         let node = &self.context.node_name;
         let mut problems = Vec::new();

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
+use http::StatusCode;
 use svcnet_runtime::feature::{self, ProblemId};
+use tokio::time::Instant;
 
 use crate::cluster::Error;
 use crate::contents::Obstacle;
@@ -11,8 +14,8 @@ use crate::manifest::{ObjectRef, Truncation};
 
 /// Limits the size of the node's report: a rejected object can have hundreds of errors.
 const CAUSE_CHARS_MAX: usize = 600;
-/// How many passes in a row may lose a race for a record before that is reported.
-const SILENT_CONFLICTS_MAX: usize = 3;
+/// How long transient failures are not reported. It covers the reboot of a server and the next retry.
+const TRANSIENT_GRACE: Duration = Duration::from_secs(120);
 const RETRIED: &str = "svcnet keeps retrying";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,8 +50,15 @@ impl Problem {
         )
     }
 
-    fn is_record_conflict(&self) -> bool {
-        matches!(self, Self::RecordUnavailable(Error::Status { code, .. }) if *code == http::StatusCode::CONFLICT)
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::RecordUnavailable(Error::Transport(_)) => true,
+            Self::RecordUnavailable(Error::Status { code, .. }) => matches!(
+                *code,
+                StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
+            ),
+            _ => false,
+        }
     }
 
     pub(crate) fn report(&self, node: &str, folder: &Path, file: &str) -> feature::Problem {
@@ -137,25 +147,26 @@ impl Problem {
     }
 }
 
-/// Hides conflicts on records unless they persist. Servers that get the same edit write its record at the
-/// same time, and the loser succeeds in its next pass.
+/// Hides failures that a file has not caused, unless they persist. Servers that get the same edit race for
+/// its record, and an outage of the API has findings of its own, which end before the next retry.
 #[derive(Debug, Default)]
-pub(crate) struct ConflictFilter {
-    consecutive_passes: usize,
+pub(crate) struct TransientFilter {
+    failing_since: BTreeMap<String, Instant>,
 }
 
-impl ConflictFilter {
+impl TransientFilter {
     /// `problems` are those of one pass, by file.
-    pub(crate) fn apply(&mut self, problems: &mut BTreeMap<&str, Vec<Problem>>) {
-        if !problems.values().flatten().any(Problem::is_record_conflict) {
-            self.consecutive_passes = 0;
-            return;
-        }
+    pub(crate) fn apply(&mut self, problems: &mut BTreeMap<&str, Vec<Problem>>, now: Instant) {
+        let earlier = std::mem::take(&mut self.failing_since);
+        for (&file, of_file) in problems {
+            if !of_file.iter().any(Problem::is_transient) {
+                continue;
+            }
 
-        self.consecutive_passes += 1;
-        if self.consecutive_passes <= SILENT_CONFLICTS_MAX {
-            for of_file in problems.values_mut() {
-                of_file.retain(|problem| !problem.is_record_conflict());
+            let since = earlier.get(file).copied().unwrap_or(now);
+            self.failing_since.insert(file.to_string(), since);
+            if now - since < TRANSIENT_GRACE {
+                of_file.retain(|problem| !problem.is_transient());
             }
         }
     }
@@ -196,22 +207,31 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_on_a_record_is_reported_only_if_it_persists() {
-        let mut filter = ConflictFilter::default();
-        let mut is_reported = |code: u16| {
-            let error = Error::Status {
-                code: code.try_into().unwrap(),
-                message: String::new(),
-            };
-            let mut problems = BTreeMap::from([("site.yaml", vec![Problem::RecordUnavailable(error)])]);
-            filter.apply(&mut problems);
-            !problems["site.yaml"].is_empty()
+    fn a_transient_failure_of_a_file_is_reported_only_if_it_persists() {
+        let status = |code: u16| Error::Status {
+            code: code.try_into().unwrap(),
+            message: String::new(),
         };
+        let start = Instant::now();
 
-        assert_eq!(
-            [409, 409, 409, 409, 500, 409].map(&mut is_reported),
-            [false, false, false, true, true, false]
-        );
+        for transient in [status(409), status(503), Error::Transport("refused".into())] {
+            let mut filter = TransientFilter::default();
+            let mut reported = |seconds: u64, errors: &[(&'static str, &Error)]| {
+                let mut problems: BTreeMap<_, _> = errors
+                    .iter()
+                    .map(|&(file, error)| (file, vec![Problem::RecordUnavailable(error.clone())]))
+                    .collect();
+                filter.apply(&mut problems, start + Duration::from_secs(seconds));
+                problems.retain(|_, of_file| !of_file.is_empty());
+                problems.into_keys().collect::<String>()
+            };
+
+            assert_eq!(reported(0, &[("a", &transient)]), "");
+            assert_eq!(reported(119, &[("a", &transient)]), "");
+            assert_eq!(reported(120, &[("a", &transient), ("b", &transient)]), "a");
+            assert_eq!(reported(121, &[("a", &status(500))]), "a");
+            assert_eq!(reported(300, &[("a", &transient), ("b", &transient)]), "");
+        }
     }
 
     #[test]
