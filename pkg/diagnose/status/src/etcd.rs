@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use axum::http::Request;
-use svcnet_etcd::{Directory, Problem, REPORT_PATH, Report};
+use svcnet_etcd::{Directory, Problem, REPORT_PATH, Report, State};
 use svcnet_sync::Mutex;
 use svcnet_why::gather::request_reason;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::catalogue::FindingId as Id;
 use crate::cluster_findings::write_lines;
@@ -22,6 +22,8 @@ use crate::inventory::FORBIDDEN_RETRY_INTERVAL;
 /// The server waits a few seconds for members that do not respond.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(6);
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Ten heartbeats of a new leader.
+const ELECTION_GRACE: Duration = Duration::from_secs(1);
 
 /// The findings about etcd. There are none if svcnet manages no etcd, or the user may not read its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub struct EtcdStatus {
     /// The finding about a member that crashes at every start. Its server may be ready nevertheless.
     crash: Option<Finding>,
     member_names: BTreeMap<IpAddr, String>,
+    /// Whether a member has no leader, although the cluster has a quorum.
+    has_leaderless_member: bool,
 }
 
 /// Reads the [`EtcdStatus`], and does not repeat a refused request at once.
@@ -64,6 +68,17 @@ impl EtcdReader {
     }
 
     pub async fn read(&self) -> EtcdStatus {
+        let status = self.read_once().await;
+        if !status.has_leaderless_member {
+            return status;
+        }
+
+        // An election may have ended between the responses of two members.
+        sleep(ELECTION_GRACE).await;
+        self.read_once().await
+    }
+
+    async fn read_once(&self) -> EtcdStatus {
         let response = self.request().await;
         let restored = self.data_dir.as_deref().and_then(svcnet_etcd::inspect_restored);
         let inspection = match &self.data_dir {
@@ -159,6 +174,11 @@ impl EtcdStatus {
             let finding = problem_finding(problem, report);
             if matches!(problem, Problem::Crashing { .. }) {
                 self.crash = Some(finding.clone());
+            }
+            if let Problem::MemberFailed { name, .. } = problem {
+                let mut members = report.members.iter();
+                self.has_leaderless_member |=
+                    members.any(|member| member.name == *name && member.state == State::Leaderless);
             }
             self.findings.push(finding);
         }

@@ -23,6 +23,10 @@ pub(super) fn direct_causes(findings: &[Finding], local_server: Option<&str>) ->
         Id::ApiUnreachable => findings
             .iter()
             .position(|cause| stops_api(cause, effect, local_server.is_some())),
+        // A server cannot update the admin kubeconfig, for example for a new CA, until it has its data.
+        Id::ApiAccessDenied => findings
+            .iter()
+            .position(|cause| cause.id == Id::DataDirectoryMissing && mentions(effect, &["certificate"])),
         Id::EtcdQuorumLost | Id::DatastoreUnchecked => findings.iter().position(|cause| {
             let mut failed = findings
                 .iter()
@@ -256,6 +260,20 @@ fn mentions(finding: &Finding, phrases: &[&str]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::ObjectRef;
+
+    #[test]
+    fn a_missing_data_directory_explains_an_outdated_certificate_but_not_a_refusal() {
+        let denied = |text: &str| Finding::new(Id::ApiAccessDenied, ObjectRef::cluster(), text.to_string());
+        let findings = [
+            denied("the server's certificate is signed by the CA of another cluster"),
+            denied("nodes is forbidden"),
+            Finding::of_node(Id::DataDirectoryMissing, "this host", "/srv/data is missing"),
+        ];
+
+        assert_eq!(direct_causes(&findings, None), [Some(2), None, None]);
+        assert_eq!(direct_causes(&findings[..2], None), [None, None]);
+    }
 
     #[test]
     fn only_the_routes_to_a_node_that_waits_for_its_pod_cidr_are_its_consequences() {

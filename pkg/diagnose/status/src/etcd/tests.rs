@@ -134,6 +134,27 @@ async fn a_server_without_a_report_gives_no_finding_and_is_not_queried_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_has_failed_only_if_it_still_has_no_leader_in_a_second_report() {
+    for (states, expected) in [
+        (vec![Healthy], vec![]),
+        (vec![Unreachable], vec![Id::EtcdMemberFailed]),
+        (vec![Leaderless, Healthy], vec![]),
+        (vec![Leaderless, Leaderless], vec![Id::EtcdMemberFailed]),
+    ] {
+        let requests = Arc::new(AtomicUsize::new(0));
+        let (counter, responses) = (requests.clone(), states.clone());
+        let server: Router = Router::new().fallback(move || {
+            let state = responses[counter.fetch_add(1, Ordering::Relaxed)];
+            std::future::ready(report_json(&[Healthy, Healthy, state]).to_string())
+        });
+        let reader = EtcdReader::new(Some(kube::Client::new(server, "default")), None);
+
+        assert_eq!(ids(&reader.read().await), expected, "{states:?}");
+        assert_eq!(requests.load(Ordering::Relaxed), states.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_hangs_matters_only_if_the_api_works() {
     let server: Router = Router::new().fallback(std::future::pending::<()>);
     let status = EtcdReader::new(Some(kube::Client::new(server, "default")), None)
