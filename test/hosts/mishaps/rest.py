@@ -18,9 +18,10 @@ HEARTBEAT_FILES = re.compile(r".*/etcd/data/member/(wal/.*|snap/db)")
 def wait(api: Api, nodes: list[Node], window_seconds: float) -> None:
     """Waits until each object, file and folder has stayed unchanged for a whole window."""
     paths = collections(api)
+    seen_events: set[str] = set()
 
     def observe() -> dict[str, str]:
-        found = objects(api, paths)
+        found = objects(api, paths, seen_events)
         for node in nodes:
             found |= files(node)
         return found
@@ -51,13 +52,18 @@ def collections(api: Api) -> list[str]:
     ]
 
 
-def objects(api: Api, paths: list[str]) -> dict[str, str]:
+def objects(api: Api, paths: list[str], seen_events: set[str]) -> dict[str, str]:
     """The version of each object. That of a collection shows loops that create and delete objects."""
     found = {}
     for path in paths:
         is_lease = path.endswith("/leases")
         items = api.get(path)["items"] if is_lease else api.metadata(path)
-        found[path] = " ".join(item["metadata"]["uid"] for item in items)
+        uids = {item["metadata"]["uid"] for item in items}
+        if path.endswith("/events"):
+            # Those of an hour ago keep expiring, so only a new one is a change.
+            seen_events |= uids
+            uids = seen_events
+        found[path] = " ".join(sorted(uids))
         for item in items:
             metadata = item["metadata"]
             name = f"{path} {metadata.get('namespace', '')}/{metadata['name']}"
