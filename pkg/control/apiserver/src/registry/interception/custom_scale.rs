@@ -23,10 +23,13 @@ pub(super) fn conversion_error(patch_error: ApiError) -> ApiError {
 fn converter_message(decoder_message: &str) -> Option<String> {
     let (_, mismatch) = decoder_message.split_once("json: cannot unmarshal ")?;
     let (_, expected) = mismatch.rsplit_once(" of type ")?;
-    let actual = match mismatch.split(' ').next()? {
-        "number" => "int64",
+    let (actual, _) = mismatch.split_once(" into ")?;
+    let actual = match actual {
         "array" => "slice",
         "object" => "map",
+        // The decoder shows a number only where it expects an integer.
+        _ if actual.contains('.') => "float64",
+        _ if actual.starts_with("number") => "int64",
         other => other,
     };
 
@@ -36,6 +39,8 @@ fn converter_message(decoder_message: &str) -> Option<String> {
         format!("cannot restore slice from {actual}")
     } else if expected.contains('.') {
         format!("cannot restore struct from: {actual}")
+    } else if actual == "float64" || (actual, expected) == ("int64", "string") {
+        format!("cannot convert {actual} to {expected}")
     } else {
         format!("unrecognized type: {expected}")
     })

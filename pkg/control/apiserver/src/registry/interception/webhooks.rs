@@ -73,7 +73,7 @@ impl<'a> Mutator<'a> {
     ) -> Result<bool, ApiError> {
         let context = self.context;
         let mut has_changed = false;
-        let mut deferred_error = None;
+        let mut deferred_error: Option<ApiError> = None;
         for (index, hook) in self.hooks.iter().enumerate() {
             if round > 0 && self.states[index] != Reinvocation::Due {
                 continue;
@@ -103,7 +103,11 @@ impl<'a> Mutator<'a> {
             if let Some(patched) = patched?
                 && let Some(new) = new.as_deref_mut()
             {
-                deferred_error = patched.deferred_error;
+                // The same error keeps naming the webhook that has caused it.
+                deferred_error = match (deferred_error, patched.deferred_error) {
+                    (Some(earlier), Some(error)) if earlier.message == error.message => Some(earlier),
+                    (_, error) => error,
+                };
                 let mut patched = patched.object;
 
                 // As in Kubernetes, the removal of a default still counts as a change.

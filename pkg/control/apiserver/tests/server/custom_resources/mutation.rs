@@ -137,6 +137,8 @@ async fn a_mistyped_scale_is_refused_after_the_last_webhook() {
     let change = json!({"spec": {"replicas": 2}});
     for (path, value, why) in [
         ("/spec/replicas", json!("3"), "unrecognized type: int32"),
+        ("/spec/replicas", json!(1.5), "cannot convert float64 to int32"),
+        ("/metadata/name", json!(1), "cannot convert int64 to string"),
         ("/spec", json!(true), "cannot restore struct from: bool"),
         ("/metadata/labels", json!(1), "cannot restore map from int64"),
         ("/metadata/finalizers", json!({}), "cannot restore slice from map"),
@@ -159,4 +161,35 @@ async fn a_mistyped_scale_is_refused_after_the_last_webhook() {
 
     let stored = server.get(&format!("{WIDGETS}/a")).await.body;
     assert_eq!(stored["spec"]["replicas"], 1);
+}
+
+#[tokio::test]
+async fn a_later_webhook_can_correct_a_scale_and_is_not_blamed_otherwise() {
+    let server = server_with_widgets().await;
+    create(&server, WIDGETS, widget("a", &json!({"replicas": 1}))).await;
+
+    let (first, second) = (Mock::start().await, Mock::start().await);
+    let for_widgets = json!({"rules": rules("example.com", "v1", "*/*")});
+    let webhooks = [first.webhook("a", "/reply"), second.webhook("b", "/reply")];
+    let configuration = json!({
+        "metadata": {"name": "test"},
+        "webhooks": webhooks.map(|webhook| merged(webhook, &for_widgets)),
+    });
+    let configurations = format!("{REGISTRATION}/mutatingwebhookconfigurations");
+    create(&server, &configurations, configuration).await;
+
+    let path = format!("{WIDGETS}/a");
+    let change = json!({"spec": {"replicas": 2}});
+    first.reply_with_patch(&json!([{"op": "add", "path": "/spec/replicas", "value": "3"}]));
+
+    second.reply_with_patch(&json!([{"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]));
+    let reply = merge(&server, &format!("{path}/scale"), &change).await;
+    let details = reply.assert_code(500)["details"].to_string();
+    assert!(details.contains("a.example.com"), "{details}");
+    assert_eq!(server.get(&path).await.body["spec"]["replicas"], 1);
+
+    second.reply_with_patch(&json!([{"op": "add", "path": "/spec/replicas", "value": 3}]));
+    let reply = merge(&server, &format!("{path}/scale"), &change).await;
+    reply.assert_code(200);
+    assert_eq!(server.get(&path).await.body["spec"]["replicas"], 3);
 }
