@@ -53,6 +53,9 @@ impl Problem {
     fn is_transient(&self) -> bool {
         match self {
             Self::RecordUnavailable(Error::Transport(_)) => true,
+            Self::NotApplied { error, .. } | Self::NotDeleted(_, error) => {
+                matches!(error, Error::Transport(_))
+            }
             Self::RecordUnavailable(Error::Status { code, .. }) => matches!(
                 *code,
                 StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
