@@ -24,9 +24,9 @@ pub(super) fn direct_causes(findings: &[Finding], local_server: Option<&str>) ->
             .iter()
             .position(|cause| stops_api(cause, effect, local_server.is_some())),
         // A server cannot update the admin kubeconfig, for example for a new CA, until it has its data.
-        Id::ApiAccessDenied => findings
-            .iter()
-            .position(|cause| cause.id == Id::DataDirectoryMissing && mentions(effect, &["certificate"])),
+        Id::ApiAccessDenied => findings.iter().position(|cause| {
+            cause.id == Id::DataDirectoryMissing && mentions(effect, &["ca of another cluster"])
+        }),
         Id::EtcdQuorumLost | Id::DatastoreUnchecked => findings.iter().position(|cause| {
             let mut failed = findings
                 .iter()
@@ -263,11 +263,11 @@ mod tests {
     use crate::finding::ObjectRef;
 
     #[test]
-    fn a_missing_data_directory_explains_an_outdated_certificate_but_not_a_refusal() {
+    fn a_missing_data_directory_explains_only_an_outdated_ca() {
         let denied = |text: &str| Finding::new(Id::ApiAccessDenied, ObjectRef::cluster(), text.to_string());
         let findings = [
             denied("the server's certificate is signed by the CA of another cluster"),
-            denied("nodes is forbidden"),
+            denied("the server's certificate has expired"),
             Finding::of_node(Id::DataDirectoryMissing, "this host", "/srv/data is missing"),
         ];
 
