@@ -3,6 +3,7 @@
 import json
 import re
 import time
+from datetime import UTC, datetime, timedelta
 
 from mishaps.api import Api, Object, wait_until
 from mishaps.node import Node
@@ -13,15 +14,17 @@ LONG_SECONDS = 65
 FOLDERS = "/etc /opt /run/svcnet* /var/lib/svcnet* /var/lib/kubelet"
 # etcd stores the renewals of Leases, so its objects are compared instead of its files.
 HEARTBEAT_FILES = re.compile(r".*/etcd/data/member/(wal/.*|snap/db)")
+# Events expire after an hour.
+OLD_EVENT_AGE = timedelta(minutes=45)
 
 
 def wait(api: Api, nodes: list[Node], window_seconds: float) -> None:
     """Waits until each object, file and folder has stayed unchanged for a whole window."""
+    delete_old_events(api)
     paths = collections(api)
-    seen_events: set[str] = set()
 
     def observe() -> dict[str, str]:
-        found = objects(api, paths, seen_events)
+        found = objects(api, paths)
         for node in nodes:
             found |= files(node)
         return found
@@ -42,6 +45,15 @@ def wait(api: Api, nodes: list[Node], window_seconds: float) -> None:
     wait_until("the cluster comes to rest", is_at_rest, interval=0)
 
 
+def delete_old_events(api: Api) -> None:
+    """Otherwise their expiry would change the store in every window."""
+    for event in api.get("/api/v1/events")["items"]:
+        metadata, series = event["metadata"], event.get("series") or {}
+        last_seen = series.get("lastObservedTime") or event.get("lastTimestamp") or metadata["creationTimestamp"]
+        if datetime.now(UTC) - datetime.fromisoformat(last_seen) > OLD_EVENT_AGE:
+            api.delete(f"/api/v1/namespaces/{metadata['namespace']}/events/{metadata['name']}")
+
+
 def collections(api: Api) -> list[str]:
     groups = [f"/apis/{group['preferredVersion']['groupVersion']}" for group in api.get("/apis")["groups"]]
     return [
@@ -52,18 +64,13 @@ def collections(api: Api) -> list[str]:
     ]
 
 
-def objects(api: Api, paths: list[str], seen_events: set[str]) -> dict[str, str]:
+def objects(api: Api, paths: list[str]) -> dict[str, str]:
     """The version of each object. That of a collection shows loops that create and delete objects."""
     found = {}
     for path in paths:
         is_lease = path.endswith("/leases")
         items = api.get(path)["items"] if is_lease else api.metadata(path)
-        uids = {item["metadata"]["uid"] for item in items}
-        if path.endswith("/events"):
-            # Those of an hour ago keep expiring, so only a new one is a change.
-            seen_events |= uids
-            uids = seen_events
-        found[path] = " ".join(sorted(uids))
+        found[path] = " ".join(item["metadata"]["uid"] for item in items)
         for item in items:
             metadata = item["metadata"]
             name = f"{path} {metadata.get('namespace', '')}/{metadata['name']}"
