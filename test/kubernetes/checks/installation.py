@@ -2,7 +2,7 @@
 
 from commands import told
 from machine import Machine
-from own_api import OwnApi, in_url
+from own_api import SETTINGS, OwnApi, in_url
 from programs import REPOSITORY
 from wait import until
 
@@ -69,6 +69,8 @@ def check(cluster: OwnApi) -> None:
     command = ("exec", "notes-0", "--", "cat", "/notes/started")
     until("the pod has started twice", lambda: len(cluster.kubectl(*command).splitlines()) == 2, 90)
 
+    # The test has written this file, so svcnet would keep it.
+    host.shell(f"rm {SETTINGS}")
     told("install.sh uninstall", host.install("./install.sh uninstall"), "no traces of it remain")
     if left := host.traces():
         raise AssertionError("`install.sh uninstall` leaves:\n" + "\n".join(left))
