@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use axum::http::Request;
-use svcnet_etcd::{Directory, Problem, REPORT_PATH, Report, State};
+use svcnet_etcd::{Directory, Problem, REPORT_PATH, Report, Role, State};
 use svcnet_sync::Mutex;
 use svcnet_why::gather::request_reason;
 use tokio::time::{sleep, timeout};
@@ -22,8 +22,9 @@ use crate::inventory::FORBIDDEN_RETRY_INTERVAL;
 /// The server waits a few seconds for members that do not respond.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(6);
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Ten heartbeats of a new leader.
-const ELECTION_GRACE: Duration = Duration::from_secs(1);
+/// A server renews its report every 2 seconds (`REVIEW_INTERVAL` in svcnet-etcd), and needs time to query the
+/// members.
+const RECHECK_DELAY: Duration = Duration::from_millis(2500);
 
 /// The findings about etcd. There are none if svcnet manages no etcd, or the user may not read its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,8 +35,8 @@ pub struct EtcdStatus {
     /// The finding about a member that crashes at every start. Its server may be ready nevertheless.
     crash: Option<Finding>,
     member_names: BTreeMap<IpAddr, String>,
-    /// Whether a member has no leader, although the cluster has a quorum.
-    has_leaderless_member: bool,
+    /// Whether a finding may only reflect an election or a join.
+    needs_recheck: bool,
 }
 
 /// Reads the [`EtcdStatus`], and does not repeat a refused request at once.
@@ -68,14 +69,18 @@ impl EtcdReader {
     }
 
     pub async fn read(&self) -> EtcdStatus {
-        let status = self.read_once().await;
-        if !status.has_leaderless_member {
-            return status;
+        let first = self.read_once().await;
+        if !first.needs_recheck {
+            return first;
         }
 
-        // An election may have ended between the responses of two members.
-        sleep(ELECTION_GRACE).await;
-        self.read_once().await
+        sleep(RECHECK_DELAY).await;
+        let second = self.read_once().await;
+        // A failed request does not show that the problem has ended.
+        if second.request_failure.is_some() {
+            return first;
+        }
+        second
     }
 
     async fn read_once(&self) -> EtcdStatus {
@@ -143,6 +148,19 @@ fn needs_inspection(response: &Response, directory: &Directory) -> bool {
     }
 }
 
+fn may_be_transient(problem: &Problem, report: &Report) -> bool {
+    let mut members = report.members.iter();
+    match problem {
+        // An election may have ended between the responses of two members.
+        Problem::MemberFailed { name, .. } => {
+            members.any(|member| member.name == *name && member.state == State::Leaderless)
+        }
+        // The learner may have been promoted since the report was made.
+        Problem::TwoMembers => members.any(|member| member.role == Role::Learner),
+        _ => false,
+    }
+}
+
 async fn inspect(data_dir: &Path) -> anyhow::Result<Option<Report>> {
     timeout(INSPECTION_TIMEOUT, svcnet_etcd::inspect(data_dir))
         .await
@@ -175,11 +193,7 @@ impl EtcdStatus {
             if matches!(problem, Problem::Crashing { .. }) {
                 self.crash = Some(finding.clone());
             }
-            if let Problem::MemberFailed { name, .. } = problem {
-                let mut members = report.members.iter();
-                self.has_leaderless_member |=
-                    members.any(|member| member.name == *name && member.state == State::Leaderless);
-            }
+            self.needs_recheck |= may_be_transient(problem, report);
             self.findings.push(finding);
         }
 

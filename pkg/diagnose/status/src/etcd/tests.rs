@@ -133,25 +133,56 @@ async fn a_server_without_a_report_gives_no_finding_and_is_not_queried_again() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_member_has_failed_only_if_it_still_has_no_leader_in_a_second_report() {
-    for (states, expected) in [
-        (vec![Healthy], vec![]),
-        (vec![Unreachable], vec![Id::EtcdMemberFailed]),
-        (vec![Leaderless, Healthy], vec![]),
-        (vec![Leaderless, Leaderless], vec![Id::EtcdMemberFailed]),
-    ] {
-        let requests = Arc::new(AtomicUsize::new(0));
-        let (counter, responses) = (requests.clone(), states.clone());
-        let server: Router = Router::new().fallback(move || {
-            let state = responses[counter.fetch_add(1, Ordering::Relaxed)];
-            std::future::ready(report_json(&[Healthy, Healthy, state]).to_string())
-        });
-        let reader = EtcdReader::new(Some(kube::Client::new(server, "default")), None);
+/// The findings and the number of requests, with a server that renews its report after 2 seconds.
+async fn read_with_renewal(old: &Value, new: &Value) -> (Vec<Id>, usize) {
+    let renewal = tokio::time::Instant::now() + Duration::from_secs(2);
+    let requests = Arc::new(AtomicUsize::new(0));
+    let (counter, old, new) = (requests.clone(), old.to_string(), new.to_string());
+    let server: Router = Router::new().fallback(move || {
+        counter.fetch_add(1, Ordering::Relaxed);
+        let is_renewed = tokio::time::Instant::now() > renewal;
+        std::future::ready(if is_renewed { new.clone() } else { old.clone() })
+    });
 
-        assert_eq!(ids(&reader.read().await), expected, "{states:?}");
-        assert_eq!(requests.load(Ordering::Relaxed), states.len());
+    let reader = EtcdReader::new(Some(kube::Client::new(server, "default")), None);
+    (ids(&reader.read().await), requests.load(Ordering::Relaxed))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_has_failed_only_if_it_still_has_no_leader_in_the_next_report() {
+    let report = |third| report_json(&[Healthy, Healthy, third]);
+    for (old, new, expected) in [
+        (Healthy, Healthy, (vec![], 1)),
+        (Unreachable, Healthy, (vec![Id::EtcdMemberFailed], 1)),
+        (Leaderless, Healthy, (vec![], 2)),
+        (Leaderless, Leaderless, (vec![Id::EtcdMemberFailed], 2)),
+    ] {
+        let found = read_with_renewal(&report(old), &report(new)).await;
+        assert_eq!(found, expected, "{old}, then {new}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_third_server_is_not_advised_when_one_has_just_joined() {
+    let (two, three) = (report_json(&[Healthy; 2]), report_json(&[Healthy; 3]));
+    let mut joining = three.clone();
+    joining["members"][2]["role"] = json!("learner");
+
+    for (old, new, expected) in [
+        (&joining, &three, (vec![], 2)),
+        (&joining, &joining, (vec![Id::EtcdTwoMembers], 2)),
+        (&two, &two, (vec![Id::EtcdTwoMembers], 1)),
+    ] {
+        assert_eq!(read_with_renewal(old, new).await, expected, "{old}, then {new}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_recheck_keeps_the_finding() {
+    let old = report_json(&[Healthy, Healthy, Leaderless]);
+    let found = read_with_renewal(&old, &json!({"members": "unreadable"})).await;
+
+    assert_eq!(found, (vec![Id::EtcdMemberFailed], 2));
 }
 
 #[tokio::test(start_paused = true)]
