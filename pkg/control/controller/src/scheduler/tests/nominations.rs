@@ -1,4 +1,4 @@
-use super::volumes::{bound_claim, bound_volume, consumer, store};
+use super::volumes::{bound_claim, bound_volume, store};
 use super::*;
 
 fn pending(name: &str, scheduler: &str, priority: i32, nominated_node: &str) -> Value {
@@ -86,20 +86,27 @@ async fn a_nominated_pod_repels_others_but_attracts_none() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_nominated_pod_keeps_its_exclusive_claim_on_its_node() {
-    let mut nominee = pending("nominee", "other", 10, "n1");
-    nominee["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
-    let mut controller = controller(
-        &[node("n1", "v1.34.3")],
-        &[watched(nominee), consumer("a", "", &["data"])],
-    );
+async fn the_exclusive_claim_of_a_nominated_pod_blocks_only_pods_with_an_inline_disk() {
+    let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
+    let disk = json!({"name": "d", "iscsi": {"iqn": "iqn.2026-01.com.example:a"}});
+    for (volumes, expected) in [
+        (json!([volume]), "n1"),
+        (json!([volume, disk]), "already in-use by another pod."),
+    ] {
+        let mut nominee = pending("nominee", "other", 10, "n1");
+        nominee["spec"]["volumes"] = json!([volume]);
+        let mut pod = pending("a", "", 0, "");
+        pod["spec"]["containers"] = json!([]);
+        pod["spec"]["volumes"] = volumes;
+        let mut controller = controller(&[node("n1", "v1.34.3")], &[watched(nominee), watched(pod)]);
 
-    let mut claim = bound_claim("data");
-    claim["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
-    store(&mut controller, StorageKind::Claim, claim);
-    store(&mut controller, StorageKind::Volume, bound_volume("data", "n1"));
-    tokio::time::advance(REPORT_DELAY).await;
+        let mut claim = bound_claim("data");
+        claim["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+        store(&mut controller, StorageKind::Claim, claim);
+        store(&mut controller, StorageKind::Volume, bound_volume("data", "n1"));
+        tokio::time::advance(REPORT_DELAY).await;
 
-    let report = plan(&mut controller, "a").unwrap();
-    assert!(report.ends_with("already in-use by another pod."), "{report}");
+        let outcome = plan(&mut controller, "a").unwrap();
+        assert!(outcome.ends_with(expected), "{outcome}");
+    }
 }

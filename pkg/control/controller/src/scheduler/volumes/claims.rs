@@ -31,7 +31,11 @@ impl Storage {
 
         for &(version, claim) in &claims {
             if claim.storage.is_exclusive() {
-                volumes.exclusive_claims.push(&claim.key);
+                // Without an inline disk, kube-scheduler's VolumeRestrictions decides in PreFilter, which
+                // does not see nominated pods.
+                if !consumer.pod_info.disks.is_empty() {
+                    volumes.exclusive_claims.push(&claim.key);
+                }
                 volumes.is_in_exclusive_use |= is_used_by_others(&claim.key);
             }
             let is_bound = claim.phase == Phase::Bound && !claim.volume_name.is_empty();

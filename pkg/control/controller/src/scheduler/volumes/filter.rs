@@ -25,9 +25,9 @@ pub(in crate::scheduler) struct PodVolumes<'a> {
     pub(super) awaited_claim: Option<&'a str>,
     /// The node of reservations that may already be stored.
     pub(super) reserved_on: Option<&'a str>,
-    /// The claims with the access mode `ReadWriteOncePod`.
+    /// The `ReadWriteOncePod` claims that conflict with a nominated pod's.
     pub(super) exclusive_claims: Vec<&'a ObjectKey>,
-    /// Whether a bound or assumed pod uses one of those.
+    /// Whether a bound or assumed pod uses one of its `ReadWriteOncePod` claims.
     pub(super) is_in_exclusive_use: bool,
     /// `None` if no claim has a CSI driver.
     pub(super) limits: Option<LimitCheck<'a>>,
