@@ -103,3 +103,5 @@ pub const CLIENT_PORT: u16 = 2379;
 pub const PEER_PORT: u16 = 2380;
 /// The route of the API server that returns the [`Report`].
 pub const REPORT_PATH: &str = "/svcnet/v1/etcd";
+/// How often a server queries the members for its [`Report`].
+pub const REPORT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(2);

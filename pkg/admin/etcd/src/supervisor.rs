@@ -32,10 +32,9 @@ use crate::report::{Problem, Report};
 use crate::runner::Runner;
 use crate::tls::{self, Authority};
 use crate::view::{Observed, View};
-use crate::{crash, exclusion, maintenance, peers, process};
+use crate::{REPORT_INTERVAL, crash, exclusion, maintenance, peers, process};
 
 const LOCAL_INTERVAL: Duration = Duration::from_secs(1);
-const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 const FSYNC_INTERVAL: Duration = Duration::from_secs(30);
 const SPLIT_INTERVAL: Duration = Duration::from_secs(10);
 const START_RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -378,7 +377,7 @@ impl Shared {
 
     /// Returns when this server is excluded.
     async fn follow_members(&self) -> anyhow::Error {
-        let mut ticks = ticks::every(REVIEW_INTERVAL);
+        let mut ticks = ticks::every(REPORT_INTERVAL);
         let mut reported = Backoff::default();
         loop {
             ticks.tick().await;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use axum::http::Request;
-use svcnet_etcd::{Directory, Problem, REPORT_PATH, Report, Role, State};
+use svcnet_etcd::{Directory, Problem, REPORT_INTERVAL, REPORT_PATH, Report, Role, State};
 use svcnet_sync::Mutex;
 use svcnet_why::gather::request_reason;
 use tokio::time::{sleep, timeout};
@@ -22,9 +22,8 @@ use crate::inventory::FORBIDDEN_RETRY_INTERVAL;
 /// The server waits a few seconds for members that do not respond.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(6);
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// A server renews its report every 2 seconds (`REVIEW_INTERVAL` in svcnet-etcd), and needs time to query the
-/// members.
-const RECHECK_DELAY: Duration = Duration::from_millis(2500);
+/// The time until a server has a new report, unless a member is slow to respond.
+const RECHECK_DELAY: Duration = REPORT_INTERVAL.saturating_add(Duration::from_millis(500));
 
 /// The findings about etcd. There are none if svcnet manages no etcd, or the user may not read its state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,21 +68,19 @@ impl EtcdReader {
     }
 
     pub async fn read(&self) -> EtcdStatus {
-        let first = self.read_once().await;
+        let (first, _) = self.read_once().await;
         if !first.needs_recheck {
             return first;
         }
 
         sleep(RECHECK_DELAY).await;
-        let second = self.read_once().await;
-        // A failed request does not show that the problem has ended.
-        if second.request_failure.is_some() {
-            return first;
-        }
-        second
+        let (second, has_report) = self.read_once().await;
+        // Only a report can show that the problem has ended.
+        if has_report { second } else { first }
     }
 
-    async fn read_once(&self) -> EtcdStatus {
+    /// The status, and whether it is based on a report.
+    async fn read_once(&self) -> (EtcdStatus, bool) {
         let response = self.request().await;
         let restored = self.data_dir.as_deref().and_then(svcnet_etcd::inspect_restored);
         let inspection = match &self.data_dir {
@@ -94,7 +91,8 @@ impl EtcdReader {
             }
             _ => Ok(None),
         };
-        EtcdStatus::of(response, inspection)
+        let has_report = matches!(response, Response::Report(_)) || matches!(inspection, Ok(Some(_)));
+        (EtcdStatus::of(response, inspection), has_report)
     }
 
     async fn request(&self) -> Response {
@@ -155,6 +153,8 @@ fn may_be_transient(problem: &Problem, report: &Report) -> bool {
         Problem::MemberFailed { name, .. } => {
             members.any(|member| member.name == *name && member.state == State::Leaderless)
         }
+        // A majority that responds may be electing a leader.
+        Problem::QuorumLost { responding, voters } => *responding > voters / 2,
         // The learner may have been promoted since the report was made.
         Problem::TwoMembers => members.any(|member| member.role == Role::Learner),
         _ => false,

@@ -133,9 +133,9 @@ async fn a_server_without_a_report_gives_no_finding_and_is_not_queried_again() {
     }
 }
 
-/// The findings and the number of requests, with a server that renews its report after 2 seconds.
-async fn read_with_renewal(old: &Value, new: &Value) -> (Vec<Id>, usize) {
-    let renewal = tokio::time::Instant::now() + Duration::from_secs(2);
+/// The findings and the number of requests, with a server that has just made the `old` report.
+async fn read_with_renewal(old: &impl ToString, new: &impl ToString) -> (Vec<Id>, usize) {
+    let renewal = tokio::time::Instant::now() + REPORT_INTERVAL;
     let requests = Arc::new(AtomicUsize::new(0));
     let (counter, old, new) = (requests.clone(), old.to_string(), new.to_string());
     let server: Router = Router::new().fallback(move || {
@@ -180,9 +180,25 @@ async fn a_third_server_is_not_advised_when_one_has_just_joined() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_recheck_keeps_the_finding() {
     let old = report_json(&[Healthy, Healthy, Leaderless]);
-    let found = read_with_renewal(&old, &json!({"members": "unreadable"})).await;
+    // A page that is not JSON counts as an absent route.
+    for new in [r#"{"members": "unreadable"}"#, "<html>"] {
+        let found = read_with_renewal(&old, &new).await;
+        assert_eq!(found, (vec![Id::EtcdMemberFailed], 2), "{new}");
+    }
+}
 
-    assert_eq!(found, (vec![Id::EtcdMemberFailed], 2));
+#[tokio::test(start_paused = true)]
+async fn an_election_is_not_a_lost_quorum() {
+    let (electing, healthy) = (report_json(&[Leaderless; 3]), report_json(&[Healthy; 3]));
+    assert_eq!(read_with_renewal(&electing, &healthy).await, (vec![], 2));
+    assert_eq!(
+        read_with_renewal(&electing, &electing).await,
+        (vec![Id::EtcdQuorumLost], 2)
+    );
+
+    let minority = report_json(&[Leaderless, Unreachable, Unreachable]);
+    let (found, requests) = read_with_renewal(&minority, &healthy).await;
+    assert_eq!((found[0], requests), (Id::EtcdQuorumLost, 1));
 }
 
 #[tokio::test(start_paused = true)]
