@@ -132,7 +132,12 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             println!("this server creates a new cluster at its next start with --cluster-init");
         }
         Command::Rejoin { server, force } => {
-            block_on(svcnet_etcd::detect_exclusion(data_dir, &data))?;
+            match server.as_deref() {
+                Some(server) if !*force => {
+                    block_on(svcnet_etcd::detect_exclusion_at(data_dir, &data, server))?
+                }
+                _ => block_on(svcnet_etcd::detect_exclusion(data_dir, &data))?,
+            }
             let aside = match server.as_deref() {
                 Some(server) if *force => block_on(svcnet_etcd::force_rejoin(data_dir, &data, server))?,
                 server => svcnet_etcd::rejoin(data_dir, server)?,

@@ -21,7 +21,7 @@ use crate::directory::Directory;
 use crate::fsync::Histogram;
 use crate::record::{Peer, Record, parse_url};
 use crate::tls;
-use crate::view::{Health, Observed, View};
+use crate::view::{ADDRESS_TAKEN, Health, Observed, View};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,8 +85,7 @@ impl Cluster {
             };
 
             if let Some((listed, is_current)) = self.list(record, &view).await {
-                let peers = listed.into_iter().map(|member| peer_of(member, &view));
-                let members = join_all(peers.map(|peer| self.probe_if_new(record, &view, peer))).await;
+                let members = self.probe_listed(record, &view, listed).await;
                 view = View { members, is_current };
             }
 
@@ -99,11 +98,44 @@ impl Cluster {
         .boxed()
     }
 
+    /// Finds the members through the one at `endpoint`, which may be missing from the record.
+    pub(crate) async fn observe_at(&self, record: &Record, endpoint: SocketAddr) -> anyhow::Result<View> {
+        let admin = EtcdAdmin::new(&self.config.for_member(endpoint))?;
+        let status = admin.status().await?;
+        ensure!(
+            status.cluster_id == record.cluster_id,
+            "it belongs to another cluster"
+        );
+
+        let listed = admin.current_members().await?;
+        let members = self.probe_listed(record, &View::default(), listed).await;
+        Ok(View {
+            members,
+            is_current: true,
+        })
+    }
+
+    async fn probe_listed(&self, record: &Record, known: &View, listed: Vec<EtcdMember>) -> Vec<Observed> {
+        let peers = listed.into_iter().map(|member| peer_of(member, known));
+        join_all(peers.map(|peer| self.probe_if_new(record, known, peer))).await
+    }
+
     /// The members, and whether a quorum has confirmed them.
     async fn list(&self, record: &Record, known: &View) -> Option<(Vec<EtcdMember>, bool)> {
         if let Ok(admin) = self.any_admin(record, known, None)
             && let Ok(members) = admin.current_members().await
         {
+            return Some((members, true));
+        }
+
+        // All recorded members may have rejoined since, with new IDs. A learner refuses this call at once.
+        let replaced = known
+            .members
+            .iter()
+            .filter(|member| member.health == Health::Replaced);
+        let lists =
+            replaced.map(|member| async { self.admin(record, &member.peer)?.current_members().await });
+        if let Some(members) = join_all(lists).await.into_iter().flatten().next() {
             return Some((members, true));
         }
 
@@ -135,7 +167,7 @@ impl Cluster {
 
     async fn probe(&self, record: &Record, peer: Peer) -> Observed {
         let health = match self.status(record, &peer).await {
-            Ok(status) => health_of(&peer, status),
+            Ok(status) => health_of(record, &peer, status),
             Err(_) if self.is_starting(record, &peer).await => Health::Starting,
             Err(error) => Health::Unreachable(format!("{error:#}")),
         };
@@ -213,11 +245,13 @@ impl Cluster {
 }
 
 /// A server that has been replaced may have left its address to the new member.
-fn health_of(peer: &Peer, status: MemberStatus) -> Health {
+fn health_of(record: &Record, peer: &Peer, status: MemberStatus) -> Health {
     if status.member_id == peer.id {
         Health::Responding(status)
+    } else if status.cluster_id == record.cluster_id && status.leader.is_some() {
+        Health::Replaced
     } else {
-        Health::Unreachable("another member has its address".to_string())
+        Health::Unreachable(ADDRESS_TAKEN.to_string())
     }
 }
 
@@ -269,10 +303,27 @@ mod tests {
         let mut status = MemberStatus::default();
         status.member_id = 2;
 
-        let replaced = health_of(&record.members[0], status.clone());
+        let replaced = health_of(&record, &record.members[0], status.clone());
         assert!(matches!(replaced, Health::Unreachable(_)));
 
-        let same = health_of(&record.members[1], status.clone());
+        let same = health_of(&record, &record.members[1], status.clone());
         assert_eq!(same, Health::Responding(status));
+    }
+
+    #[test]
+    fn only_a_member_of_the_same_cluster_replaces_one() {
+        let record = test_record(Phase::Member, 2);
+        let mut status = MemberStatus::default();
+        status.cluster_id = record.cluster_id;
+        status.member_id = 7;
+        status.leader = Some(7);
+        assert_eq!(
+            health_of(&record, &record.members[1], status.clone()),
+            Health::Replaced
+        );
+
+        status.cluster_id += 1;
+        let foreign = health_of(&record, &record.members[1], status);
+        assert!(matches!(foreign, Health::Unreachable(_)));
     }
 }

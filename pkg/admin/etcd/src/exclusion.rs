@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use anyhow::{Context as _, ensure};
+use tokio::net::lookup_host;
+
 use crate::cluster::Cluster;
 use crate::config::ServerData;
 use crate::directory::Directory;
@@ -12,19 +15,82 @@ use crate::{peers, process, tls};
 
 /// Asks the cluster whether it has excluded a stopped server, and records that as the server's start would.
 pub async fn detect_exclusion(data_dir: &Path, data: &dyn ServerData) -> anyhow::Result<()> {
+    detect_exclusion_at(data_dir, data, "").await
+}
+
+/// Like [`detect_exclusion`], but if no recorded member has a quorum, it queries the members on the hosts of
+/// `servers`, a list of URLs. Fails if that is necessary, and none of them responds.
+pub async fn detect_exclusion_at(
+    data_dir: &Path,
+    data: &dyn ServerData,
+    servers: &str,
+) -> anyhow::Result<()> {
     let directory = Directory::new(data_dir);
     let record = directory.require_record()?;
     let _server_lock = process::lock_server(&directory)?;
-    if record.phase != Phase::Member || record.pending.is_some() {
+    let has_member = matches!(record.phase, Phase::Member | Phase::Joining) && record.member_id.is_some();
+    if !has_member || record.pending.is_some() {
         return Ok(());
     }
 
     tls::refresh(&directory, &record);
-    let view = Cluster::new(&directory, &record).observe(&record).await;
-    match detect(&record, &view, data.peer_token().as_deref()).await {
-        Some(exclusion) => apply(&directory, &view, &exclusion),
-        None => Ok(()),
+    let cluster = Cluster::new(&directory, &record);
+    let mut view = cluster.observe(&record).await;
+    let mut exclusion = detect(&record, &view, data.peer_token().as_deref()).await;
+
+    // A server without data can rejoin anyway.
+    if exclusion.is_none()
+        && !view.is_current
+        && directory.has_data()
+        && let Some(named) = observe_at(&cluster, &record, servers).await?
+    {
+        view = named;
+        exclusion = exclusion::decide(&record, &view, &[]);
     }
+
+    match exclusion {
+        None => Ok(()),
+        // A joiner's data may be incomplete, and a reset would accept that of an excluded server.
+        Some(_) if record.phase == Phase::Joining => {
+            directory.update(|record| record.member_id = None).map(drop)
+        }
+        Some(exclusion) => apply(&directory, &view, &exclusion),
+    }
+}
+
+/// The view of the first of `servers` whose member has a quorum. `None` if the list is empty.
+async fn observe_at(cluster: &Cluster, record: &Record, servers: &str) -> anyhow::Result<Option<View>> {
+    let mut failures = Vec::new();
+    for url in svcnet_runtime::servers::split(servers) {
+        let server = peers::parse_server(url)?;
+        // etcd needs no token, and this server's may be outdated.
+        let host = format!(
+            "{}:{}",
+            server.host().unwrap_or_default(),
+            record.identity.client().port()
+        );
+        match observe_host(cluster, record, &host).await {
+            Ok(view) => return Ok(Some(view)),
+            Err(error) => failures.push(format!("{host}: {error:#}")),
+        }
+    }
+
+    ensure!(
+        failures.is_empty(),
+        "this server is not excluded, as far as it can tell, and it cannot list etcd's members ({}): pass the \
+         node address of a working server with --server; to abandon this side of a split cluster, add --force",
+        failures.join("; ")
+    );
+    Ok(None)
+}
+
+async fn observe_host(cluster: &Cluster, record: &Record, host: &str) -> anyhow::Result<View> {
+    // The members of a cluster have addresses of one family.
+    let endpoint = lookup_host(host)
+        .await?
+        .find(|endpoint| endpoint.is_ipv4() == record.identity.address.is_ipv4())
+        .context("it has no address in the family of this server's")?;
+    cluster.observe_at(record, endpoint).await
 }
 
 /// Asks the servers of unreachable members for their generation, if there is a token for them.

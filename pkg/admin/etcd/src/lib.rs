@@ -84,7 +84,7 @@ mod view;
 
 pub use config::{Config, DatastoreMode, ServerData};
 pub use directory::{Directory, RESTORED_SNAPSHOT};
-pub use exclusion::detect_exclusion;
+pub use exclusion::{detect_exclusion, detect_exclusion_at};
 pub use founding::BootstrappedCluster;
 pub use inspect::{datastore, inspect, inspect_restored};
 pub use other_cluster::{allow_new_cluster, take_refusal};

@@ -265,8 +265,8 @@ fn prepare_rejoin(data_dir: &Path, server: Option<&str>, force: bool) -> anyhow:
     match record.phase {
         Phase::Member | Phase::Joining if has_member && !force => bail!(
             "this server is not excluded, as far as it can tell: if it should join again, first run `svcnet \
-             etcd remove {name}` on another server; to abandon its side of a split cluster, add --force and \
-             --server"
+             etcd remove {name}` on another server, and pass that server's URL with --server if the former \
+             peers are gone; to abandon its side of a split cluster, add --force and --server"
         ),
         Phase::Founding => bail!("this server has never been a member of etcd: --server joins a cluster"),
         Phase::Member | Phase::Joining | Phase::Excluded | Phase::Restored => {}

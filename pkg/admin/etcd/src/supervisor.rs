@@ -502,7 +502,10 @@ fn waiting_reason(view: &View, report: &Report, local_problem: Option<String>) -
     if let Some(remedy) = report.move_remedy() {
         return format!("{failures}. {remedy}");
     }
-    format!("{failures}. If the other servers are lost, stop svcnet and run `svcnet etcd reset`")
+    format!(
+        "{failures}. If the other servers are lost, stop svcnet and run `svcnet etcd reset`; if new ones have \
+         replaced them, run `svcnet etcd rejoin --server URL` instead"
+    )
 }
 
 async fn blocking(work: impl FnOnce() -> anyhow::Result<()> + Send + 'static) -> anyhow::Result<()> {

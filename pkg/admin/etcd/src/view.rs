@@ -24,14 +24,18 @@ pub(crate) enum Health {
     Responding(MemberStatus),
     /// The process runs, but serves no clients before it has reached a quorum once.
     Starting,
+    /// A member of the same cluster responds at its address. It has a leader, so it can list the members.
+    Replaced,
     Unreachable(String),
 }
+
+pub(crate) const ADDRESS_TAKEN: &str = "another member has its address";
 
 impl Observed {
     pub(crate) fn status(&self) -> Option<&MemberStatus> {
         match &self.health {
             Health::Responding(status) => Some(status),
-            Health::Starting | Health::Unreachable(_) => None,
+            Health::Starting | Health::Replaced | Health::Unreachable(_) => None,
         }
     }
 
@@ -40,13 +44,14 @@ impl Observed {
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {
-        matches!(self.health, Health::Unreachable(_))
+        matches!(self.health, Health::Replaced | Health::Unreachable(_))
     }
 
     /// Why the member is not healthy.
     pub(crate) fn failure(&self) -> &str {
         match &self.health {
             Health::Unreachable(reason) => reason,
+            Health::Replaced => ADDRESS_TAKEN,
             Health::Responding(_) | Health::Starting => "it has no leader",
         }
     }
@@ -135,10 +140,12 @@ impl View {
         } else {
             Role::Follower
         };
-        let (state, reason) = match &observed.health {
-            Health::Unreachable(reason) => (State::Unreachable, reason.clone()),
-            _ if observed.is_healthy() => (State::Healthy, String::new()),
-            _ => (State::Leaderless, String::new()),
+        let (state, reason) = if observed.is_unreachable() {
+            (State::Unreachable, observed.failure().to_string())
+        } else if observed.is_healthy() {
+            (State::Healthy, String::new())
+        } else {
+            (State::Leaderless, String::new())
         };
 
         let mut alarms = Vec::new();

@@ -2,8 +2,10 @@
 
 use std::fs;
 
-use svcnet_e2e::managed_etcd::REJOIN_REMEDY;
+use serde_json::Value;
+use svcnet_e2e::managed_etcd::{Phase, REJOIN_REMEDY};
 
+use super::api::Writer;
 use super::host::{Host, Role};
 use super::sandbox;
 use super::servers::{
@@ -147,4 +149,98 @@ fn a_member_that_has_lost_its_data_or_missed_its_removal_can_rejoin() {
         servers[2].start(&[]);
         assert_working(&servers, &writers);
     });
+}
+
+#[test]
+fn slow_a_server_rejoins_after_all_its_peers_have_got_new_members() {
+    sandbox::run(|| {
+        let mut servers = three_servers();
+        let writers = start_writers(&servers);
+
+        let [absent, second, third] = &mut servers;
+        absent.snapshot_disk();
+        writers[1].await_write();
+        second.etcd_command(&["remove", "s1"]).text();
+        renew_member(second, third);
+        renew_member(third, second);
+
+        absent.spawn(&[]);
+        await_exclusion(absent, REMOVED);
+
+        // The command also finds that out by itself.
+        absent.roll_back_disk();
+        absent.etcd_command(&["rejoin"]).text();
+        absent.start(&[]);
+        assert_working(&servers, &writers);
+    });
+}
+
+#[test]
+fn slow_a_server_whose_peers_are_gone_rejoins_at_a_named_one() {
+    sandbox::run(|| {
+        let [mut absent, mut former, mut new, mut newest] = [1, 2, 3, 4].map(Host::server);
+        absent.start(&["--cluster-init"]);
+        former.join(&absent);
+        absent.snapshot_disk();
+        absent.start(&[]);
+        new.join(&former);
+        await_members(&[&absent, &former, &new]);
+        let writer = Writer::start(new.api());
+        new.etcd_command(&["remove", "s2"]).text();
+        await_exclusion(&mut former, REMOVED);
+        newest.join(&new);
+        await_members(&[&absent, &new, &newest]);
+
+        // This disk knows only the removed server.
+        absent.roll_back_disk();
+        writer.await_write();
+        absent.assert_refused(
+            &["rejoin", "--server", &new.url()],
+            "first run `svcnet etcd remove s1`",
+        );
+
+        new.etcd_command(&["remove", "s1"]).text();
+        absent.assert_refused(&["rejoin"], "if the former peers are gone");
+        absent.assert_refused(
+            &["rejoin", "--server", &former.url()],
+            "cannot list etcd's members",
+        );
+        absent.etcd_command(&["rejoin", "--server", &new.url()]).text();
+        absent.start(&[]);
+        await_members(&[&absent, &new, &newest]);
+        writer.assert_stored(&absent.api());
+    });
+}
+
+#[test]
+fn slow_an_interrupted_joiner_rejoins_once_it_is_no_member() {
+    sandbox::run(|| {
+        let mut servers = three_servers();
+        let writers = start_writers(&servers);
+
+        // The state of a joiner that has lost power just before it recorded its promotion.
+        let [first, _, joiner] = &mut servers;
+        joiner.power_off();
+        let mut state: Value = serde_json::from_str(&joiner.etcd.state()).unwrap();
+        state["phase"] = "joining".into();
+        fs::write(joiner.etcd.file("state.json"), state.to_string()).unwrap();
+        assert_eq!(joiner.etcd.phase(), Some(Phase::Joining));
+        writers[0].await_write();
+        joiner.assert_refused(&["rejoin"], "is not excluded");
+
+        first.etcd_command(&["remove", "s3"]).text();
+        joiner.etcd_command(&["rejoin"]).text();
+        joiner.start(&[]);
+        assert_working(&servers, &writers);
+    });
+}
+
+/// Gives `server` a new member at the same address. `other` is the only other member.
+#[track_caller]
+fn renew_member(server: &mut Host, other: &Host) {
+    other.etcd_command(&["remove", &server.name]).text();
+    await_exclusion(server, REMOVED);
+    server.etcd_command(&["rejoin"]).text();
+    server.start(&[]);
+    await_members(&[server, other]);
 }
