@@ -230,7 +230,7 @@ impl Announcer {
             () = context.shutdown.cancelled() => true,
             () = trust::run(&context, has_own_key, self.nodes, &trust) => false,
             _ = futures::future::join(watching, announced) => false,
-            () = thread.failed(&handover) => false,
+            () = thread.failed() => false,
         };
 
         event_writer.abort();

@@ -9,6 +9,7 @@ use crate::engine::Engine;
 pub(crate) struct EngineThread {
     started: CancellationToken,
     exited: CancellationToken,
+    failed: CancellationToken,
 }
 
 impl EngineThread {
@@ -16,27 +17,30 @@ impl EngineThread {
         let started = engine.started.clone();
         let exited = CancellationToken::new();
         let running = exited.clone().drop_guard();
+        let failed = CancellationToken::new();
+        let unfinished = failed.clone().drop_guard();
 
         engine.handover.clone().spawn("announcer", async move {
             let _running = running;
             engine.run().await;
+            unfinished.disarm();
         })?;
 
-        Ok(Self { started, exited })
+        Ok(Self {
+            started,
+            exited,
+            failed,
+        })
     }
 
     async fn exited(&self) {
         self.exited.cancelled().await;
     }
 
-    /// Completes if the engine exits by itself. When another role fails, the process releases the engine
-    /// before it shuts down.
-    pub(crate) async fn failed(&self, handover: &Handover) {
-        tokio::select! {
-            biased;
-            _ = handover.released() => std::future::pending().await,
-            () = self.exited() => {}
-        }
+    /// Completes if the engine panics. It returns only after a release or at shutdown, and its thread may
+    /// learn of either before the role does.
+    pub(crate) async fn failed(&self) {
+        self.failed.cancelled().await;
     }
 
     /// Hands over after shutdown. An engine that has not started offers nothing: the previous process may
