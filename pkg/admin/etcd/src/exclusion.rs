@@ -51,24 +51,41 @@ pub async fn detect_exclusion_at(
     match exclusion {
         None => Ok(()),
         // A joiner's data may be incomplete, and a reset would accept that of an excluded server.
-        Some(_) if record.phase == Phase::Joining => {
-            directory.update(|record| record.member_id = None).map(drop)
-        }
+        Some(exclusion) if record.phase == Phase::Joining => directory
+            .update(|record| forget_member(record, &exclusion))
+            .map(drop),
         Some(exclusion) => apply(&directory, &view, &exclusion),
     }
+}
+
+fn forget_member(record: &mut Record, exclusion: &Exclusion) {
+    // Without the ID, its own entry would count as a server to join at.
+    record.members = record.others().cloned().collect();
+    record.member_id = None;
+    prefer_excluder(record, exclusion);
+}
+
+fn prefer_excluder(record: &mut Record, exclusion: &Exclusion) {
+    if let Exclusion::Superseded { url, .. } = exclusion {
+        record.rejoin_at = vec![url.clone()];
+    }
+}
+
+/// Whether the member on the host of `url` has a quorum that does not list this server's member.
+pub(crate) async fn is_removed_at(directory: &Directory, record: &Record, url: &str) -> anyhow::Result<bool> {
+    let host = etcd_host(record, url)?;
+    let view = observe_host(&Cluster::new(directory, record), record, &host)
+        .await
+        .with_context(|| format!("cannot list etcd's members at {host}"))?;
+    Ok(view.get(record.member_id).is_none())
 }
 
 /// The view of the first of `servers` whose member has a quorum. `None` if the list is empty.
 async fn observe_at(cluster: &Cluster, record: &Record, servers: &str) -> anyhow::Result<Option<View>> {
     let mut failures = Vec::new();
     for url in svcnet_runtime::servers::split(servers) {
-        let server = peers::parse_server(url)?;
         // etcd needs no token, and this server's may be outdated.
-        let host = format!(
-            "{}:{}",
-            server.host().unwrap_or_default(),
-            record.identity.client().port()
-        );
+        let host = etcd_host(record, url)?;
         match observe_host(cluster, record, &host).await {
             Ok(view) => return Ok(Some(view)),
             Err(error) => failures.push(format!("{host}: {error:#}")),
@@ -77,11 +94,19 @@ async fn observe_at(cluster: &Cluster, record: &Record, servers: &str) -> anyhow
 
     ensure!(
         failures.is_empty(),
-        "this server is not excluded, as far as it can tell, and it cannot list etcd's members ({}): pass the \
-         node address of a working server with --server; to abandon this side of a split cluster, add --force",
+        "this server is not excluded, as far as it can tell, and it cannot list etcd's members ({}): set \
+         --server to the node address of a working server with the same --etcd-port; to abandon this side of a \
+         split cluster, add --force",
         failures.join("; ")
     );
     Ok(None)
+}
+
+/// `HOST:PORT` of the etcd beside the server at `url`, if it has this server's port.
+fn etcd_host(record: &Record, url: &str) -> anyhow::Result<String> {
+    let server = peers::parse_server(url)?;
+    let port = record.identity.client().port();
+    Ok(format!("{}:{port}", server.host().unwrap_or_default()))
 }
 
 async fn observe_host(cluster: &Cluster, record: &Record, host: &str) -> anyhow::Result<View> {
@@ -111,11 +136,30 @@ pub(crate) fn apply(directory: &Directory, view: &View, exclusion: &Exclusion) -
         if view.is_current {
             record.members = view.peers();
         }
-        if let Exclusion::Superseded { url, .. } = exclusion {
-            record.rejoin_at = vec![url.clone()];
-        }
+        prefer_excluder(record, exclusion);
     })?;
 
     process::stop_and_lock(directory)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::test_record;
+
+    #[test]
+    fn an_excluded_joiner_remembers_only_other_servers() {
+        let mut record = test_record(Phase::Joining, 3);
+        let url = "https://10.0.0.3:6443".to_string();
+        let exclusion = Exclusion::Superseded {
+            name: "s3".to_string(),
+            url: url.clone(),
+        };
+        forget_member(&mut record, &exclusion);
+
+        let others: Vec<_> = record.others().map(|peer| peer.label()).collect();
+        assert_eq!(others, ["s2", "s3"]);
+        assert_eq!((record.member_id, record.rejoin_at), (None, vec![url]));
+    }
 }

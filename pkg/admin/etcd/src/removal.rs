@@ -239,16 +239,28 @@ pub async fn force_rejoin(
     // A wrong URL would stop this server's cluster, and leave it none to join.
     let token = data.peer_token().context("this server has no CA of a cluster")?;
     for url in rejoin_urls(&record, Some(server))? {
-        check_other_cluster(&record, &url, &token)
+        check_other_cluster(&directory, &record, &url, &token)
             .await
             .with_context(|| format!("cannot rejoin at {url}, so this server's data is unchanged"))?;
     }
     prepare_rejoin(data_dir, Some(server), true)
 }
 
-async fn check_other_cluster(record: &Record, url: &str, token: &str) -> anyhow::Result<()> {
+async fn check_other_cluster(
+    directory: &Directory,
+    record: &Record,
+    url: &str,
+    token: &str,
+) -> anyhow::Result<()> {
     let server = peers::Server::new(url, token)?;
     let status = server.peer_status().await?;
+
+    // Servers that were rolled back to when they were the only members have a quorum under the same ID.
+    let has_same_id = status.cluster_id == Some(record.cluster_id);
+    if has_same_id && status.has_quorum && exclusion::is_removed_at(directory, record, url).await? {
+        return Ok(());
+    }
+
     split::check_rejoin(record, &status)?;
     Ok(())
 }

@@ -213,6 +213,38 @@ fn slow_a_server_whose_peers_are_gone_rejoins_at_a_named_one() {
 }
 
 #[test]
+fn slow_a_server_that_was_rolled_back_to_a_cluster_of_one_rejoins_with_force() {
+    sandbox::run(|| {
+        let [mut first, mut second, mut third] = [1, 2, 3].map(Host::server);
+        first.start(&["--cluster-init"]);
+        first.snapshot_disk();
+        first.start(&[]);
+        second.join(&first);
+        third.join(&first);
+        await_members(&[&first, &second, &third]);
+        let writer = Writer::start(second.api());
+
+        first.roll_back_disk();
+        writer.await_write();
+        first.start(&[]);
+        await_members(&[&first]);
+        first.stop();
+
+        let url = second.url();
+        let forced = ["rejoin", "--force", "--server", &url];
+        first.assert_refused(&forced, "first run `svcnet etcd remove`");
+        second.etcd_command(&["remove", "s1"]).text();
+        // Either side could be the outdated one.
+        first.assert_refused(&["rejoin", "--server", &url], "add --force and --server");
+
+        first.etcd_command(&forced).text();
+        first.start(&[]);
+        await_members(&[&first, &second, &third]);
+        writer.assert_stored(&first.api());
+    });
+}
+
+#[test]
 fn slow_an_interrupted_joiner_rejoins_once_it_is_no_member() {
     sandbox::run(|| {
         let mut servers = three_servers();
