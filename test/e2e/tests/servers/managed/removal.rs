@@ -226,14 +226,15 @@ fn slow_a_server_that_was_rolled_back_to_a_cluster_of_one_rejoins_with_force() {
 
         first.roll_back_disk();
         writer.await_write();
-        first.start(&[]);
-        await_members(&[&first]);
-        first.stop();
-
         let url = second.url();
         let forced = ["rejoin", "--force", "--server", &url];
         first.assert_refused(&forced, "first run `svcnet etcd remove`");
+
+        // After the removal, no member contacts it, and it contacts none.
         second.etcd_command(&["remove", "s1"]).text();
+        first.start(&[]);
+        await_members(&[&first]);
+        first.stop();
         // Either side could be the outdated one.
         first.assert_refused(&["rejoin", "--server", &url], "add --force and --server");
 
