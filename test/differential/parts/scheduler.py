@@ -16,7 +16,7 @@ from ..pace import slowness
 from ..scheduling import admitted, cases
 from ..scheduling.draw import NAMESPACES, NODES
 from ..scheduling.pods import GATES
-from ..scheduling.probes import Probes, markers
+from ..scheduling.probes import Probe, Probes, markers
 from ..scheduling.reference import Reference, feasible, for_kube_scheduler, rejections
 from ..scheduling.store import CLAIMS, VOLUMES, Refused, Store, polls, target_of
 
@@ -76,7 +76,11 @@ class Scheduler:
         """`compared` has the earlier messages. A pod is probed again if either scheduler has changed its answer."""
         messages = self.reference.messages(pods)
         if missed := self.missed_change(messages):
-            return missed
+            self.reference.recount_ports()
+            time.sleep(slowness())
+            messages = self.reference.messages(pods)
+            if self.unblocked(messages):
+                return missed
 
         placed = self.probes.placed()
         self.probes.clear()
@@ -99,6 +103,7 @@ class Scheduler:
         # Both schedulers watch each kind separately, so they may have seen a pod before the last change.
         counts["second attempts"] += 1
         self.probes.clear()
+        self.reference.recount_ports()
         time.sleep(slowness())
         self.probes.reservations()
         return self.probe(pods, self.reference.messages(pods))
@@ -130,9 +135,12 @@ class Scheduler:
                 return differs(probe.pod, "is feasible in svcnet only", outcome.text)
         return []
 
+    def unblocked(self, messages: dict[str, str]) -> list[Probe]:
+        return [probe for probe in self.probes.active if probe.nodes & feasible(messages[probe.pod.target])]
+
     def missed_change(self, messages: dict[str, str]) -> list[Difference]:
         """If pending probes of the last comparison fit now, svcnet must place one. That may block the others."""
-        unblocked = [probe for probe in self.probes.active if probe.nodes & feasible(messages[probe.pod.target])]
+        unblocked = self.unblocked(messages)
         if not unblocked:
             return []
 

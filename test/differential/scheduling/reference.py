@@ -15,7 +15,7 @@ from ..case import Json, Step
 from ..kubernetes import NAMESPACE, Kubernetes
 from ..namespaces import inside
 from ..programs import Failure
-from .store import DEFAULT_SCHEDULER, Refused, Store, is_ignored, polls, scheduled_condition
+from .store import DEFAULT_SCHEDULER, Refused, Store, is_ignored, polls, scheduled_condition, target_of
 
 PROGRAM = "kube-scheduler"
 FEASIBLE = re.compile(r"feasible<(.+?)>")
@@ -117,6 +117,14 @@ class Reference:
         messages = {target: self.message(target + suffix) for target in created}
         self.store.clear()
         return messages
+
+    def recount_ports(self) -> None:
+        """kube-scheduler keeps a node's host ports in a set, so a pod that ends also frees a port that another one
+        still has (`HostPortInfo.Remove`). An update of that pod adds it again."""
+        patch = {"metadata": {"annotations": {"probe.test/round": str(next(self.rounds))}}}
+        for pod in self.store.get("pods")["items"]:
+            if pod["spec"].get("nodeName"):
+                self.store.patch("pods", target_of(pod["metadata"]), patch)
 
     def message(self, target: str) -> str:
         for _ in polls():
