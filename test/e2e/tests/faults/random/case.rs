@@ -245,24 +245,33 @@ impl Case<'_> {
     }
 
     fn check_status(&mut self, grade: Grade) -> Option<bool> {
-        let all_have_impact = |impact| self.faults.iter().all(|fault| fault.impact == impact);
-        if all_have_impact(Impact::Harmless) {
+        let impacts: Vec<Impact> = self.faults.iter().map(|fault| fault.impact).collect();
+        if impacts.iter().all(|impact| *impact == Impact::Harmless) {
             let status = self.fixture.svcnet(&["status"]);
             _ = writeln!(self.report, "  status: {}", status.json["findings"]);
             return Some(status.ran.ok);
         }
-        if !grade.has_true_cause() || !all_have_impact(Impact::Broken) {
+        if !grade.has_true_cause()
+            || impacts.contains(&Impact::Harmless)
+            || impacts.contains(&Impact::Partial)
+        {
             return None;
         }
 
+        let is_reported = |status: JsonOutput| {
+            impacts.iter().any(|impact| match impact {
+                Impact::Reported(text) => status.json["findings"].to_string().contains(text),
+                _ => !status.ran.ok,
+            })
+        };
         let deadline = Instant::now() + STATUS_TIMEOUT;
-        while self.fixture.svcnet(&["status"]).ran.ok {
+        while !is_reported(self.fixture.svcnet(&["status"])) {
             // The agent has repaired it.
             if self.connection.attempt(self.fixture, SHORT_TIMEOUT).is_ok() {
                 return None;
             }
             if Instant::now() > deadline {
-                _ = writeln!(self.report, "  status succeeds");
+                _ = writeln!(self.report, "  status does not report it");
                 return Some(false);
             }
             std::thread::sleep(Duration::from_secs(1));

@@ -102,6 +102,8 @@ pub(super) enum Impact {
     Partial,
     /// If it breaks the connection, `status` fails.
     Broken,
+    /// It may be intended. If it breaks the connection, `status` has a finding with this text.
+    Reported(&'static str),
 }
 
 /// What a fault changes. Two faults of a case never have the same subject.

@@ -36,11 +36,14 @@ impl FaultGenerator<'_> {
         Some(match self.connection.target {
             Target::Ingress(Site::Published(lan)) if is_specific => self.lan_name(lan),
             Target::Ingress(site @ Site::Secure) if is_specific => {
-                self.certificate(&service.site_name(site), &service.host(site))
+                self.certificate(&service.site_name(site), &service.host(site), Impact::Broken)
             }
             Target::Ingress(Site::Issued) if is_specific => self.failing_order(),
             Target::Ingress(site) => self.ingress(site),
-            Target::SecureGateway if is_specific => self.certificate(GATEWAY_SECRET, GATEWAY_HOSTS),
+            // A listener serves a certificate for another name, which a tunnel or CDN in front may accept.
+            Target::SecureGateway if is_specific => {
+                self.certificate(GATEWAY_SECRET, GATEWAY_HOSTS, Impact::Reported("other.test"))
+            }
             Target::Gateway | Target::SecureGateway => self.route_object(),
             Target::LanName(lan) => self.lan_name(lan),
             Target::Alias | Target::Record => self.dns_entry(),
@@ -174,17 +177,23 @@ impl FaultGenerator<'_> {
         Self::on_host(Class::Nftables, node, &table, scripts, &[&table])
     }
 
-    fn certificate(&mut self, secret: &str, host: &str) -> Fault {
+    fn certificate(&mut self, secret: &str, host: &str, impact_of_other_name: Impact) -> Fault {
         let authority = &self.fixture.authority;
-        let (inject, cause) = match self.random.random_range(0..3) {
-            0 => (Action::Delete(format!("secret {secret}")), "DefaultCertificate"),
+        let (inject, cause, impact) = match self.random.random_range(0..3) {
+            0 => (
+                Action::Delete(format!("secret {secret}")),
+                "DefaultCertificate",
+                Impact::Broken,
+            ),
             1 => (
                 Action::Apply(authority.secret(secret, "other.test").to_string()),
                 "other.test",
+                impact_of_other_name,
             ),
             _ => (
                 Action::Apply(authority.expired_secret(secret, host).to_string()),
                 "CertificateExpired",
+                Impact::Broken,
             ),
         };
         Fault {
@@ -193,7 +202,7 @@ impl FaultGenerator<'_> {
             inject: vec![inject],
             revert: vec![Action::Apply(authority.secret(secret, host).to_string())],
             names: names(&[&[cause], &["Secret", secret]]),
-            impact: Impact::Broken,
+            impact,
         }
     }
 
