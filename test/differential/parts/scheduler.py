@@ -79,7 +79,7 @@ class Scheduler:
             self.reference.recount_ports()
             time.sleep(slowness())
             messages = self.reference.messages(pods)
-            if self.unblocked(messages):
+            if self.probes.placed() or self.unblocked(messages):
                 return missed
 
         placed = self.probes.placed()

@@ -259,8 +259,10 @@ impl Case<'_> {
         }
 
         let is_reported = |status: JsonOutput| {
-            impacts.iter().any(|impact| match impact {
-                Impact::Reported(text) => status.json["findings"].to_string().contains(text),
+            impacts.iter().all(|impact| match impact {
+                Impact::Reported(text) => status.json.list("findings").iter().any(|finding| {
+                    finding.text("severity") == "warning" && finding.text("text").contains(text)
+                }),
                 _ => !status.ran.ok,
             })
         };

@@ -102,7 +102,7 @@ pub(super) enum Impact {
     Partial,
     /// If it breaks the connection, `status` fails.
     Broken,
-    /// It may be intended. If it breaks the connection, `status` has a finding with this text.
+    /// It may be intended. If it breaks the connection, `status` has a warning with this text.
     Reported(&'static str),
 }
 
