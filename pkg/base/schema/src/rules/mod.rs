@@ -150,6 +150,14 @@ pub(crate) fn validate_default(
     };
 
     let mut nested_report = Report::default();
+    report_untyped_rules(
+        shape,
+        std::ptr::eq(shape, root),
+        default,
+        location,
+        &mut nested_report,
+    );
+
     let before = budget.clone();
     for old in [Some(default), None] {
         let mut attempt_budget = before.clone();
@@ -169,6 +177,40 @@ pub(crate) fn validate_default(
     }
 
     report.extend(nested_report);
+}
+
+/// Reports the parts of a default that have rules, but no CEL type. Kubernetes skips such properties, but not
+/// the default itself, or its items and map values.
+fn report_untyped_rules(
+    shape: &Shape,
+    is_root: bool,
+    value: &Value,
+    location: &Location<'_>,
+    report: &mut Report,
+) {
+    if !shape.has_rules || value.is_null() || report.is_full() {
+        return;
+    }
+
+    if !shape.constraints().rules.is_empty() && compiled_rules(shape, is_root).is_none() {
+        let detail =
+            "rule compiler initialization error: failed to convert to declType for CEL validation rules";
+        report.push(rule_error(shape, location, detail.to_string()));
+    }
+
+    match (value, shape.items.as_deref(), shape.values()) {
+        (Value::Array(items), Some(child), _) => {
+            for (index, item) in items.iter().enumerate() {
+                report_untyped_rules(child, false, item, &location.index(index), report);
+            }
+        }
+        (Value::Object(fields), _, Some(child)) => {
+            for (name, field) in fields {
+                report_untyped_rules(child, false, field, &location.member(shape, name), report);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// The outcome of the `messageExpression` of a violated rule.
