@@ -372,14 +372,18 @@ impl ClusterStatus {
         }
     }
 
-    /// Whether failed pings may predate the start of an agent. Agents repeat them within seconds, so a caller
-    /// that reports only once should read the status again.
+    /// Whether failed pings may predate the start of an agent, or missing routes the assignment of its pod
+    /// CIDR. Agents update both within seconds, so a caller that reports only once should read the status again.
     pub fn may_be_outdated(&self) -> bool {
-        self.has_new_agent
-            && self
-                .findings
-                .iter()
-                .any(|finding| finding.id == FindingId::NodePathBroken)
+        let is_transient = |finding: &Finding| match finding.id {
+            FindingId::NodePathBroken => true,
+            // An agent that still waited for its pod CIDR would be the cause.
+            FindingId::OverlayRouteMissing => {
+                finding.caused_by.is_none() && finding.cause.contains("its Node has no pod CIDR")
+            }
+            _ => false,
+        };
+        self.has_new_agent && self.findings.iter().any(is_transient)
     }
 
     pub fn is_healthy(&self) -> bool {

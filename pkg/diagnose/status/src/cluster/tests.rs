@@ -173,3 +173,35 @@ fn a_failed_member_follows_the_cluster() {
         output.text
     );
 }
+
+#[test]
+fn a_missing_pod_cidr_is_read_again_if_the_new_agent_no_longer_waits_for_it() {
+    let no_route = |why: &str| {
+        Finding::of_node(
+            OverlayRouteMissing,
+            "n1",
+            format!("no route to pods of n2: {why}"),
+        )
+    };
+    let no_cidr = || no_route("its Node has no pod CIDR");
+    let waiting = Finding::of_node(
+        RoleNotReady,
+        "n2",
+        "not ready: overlay: waiting for a pod CIDR for this node",
+    );
+
+    let may_be_outdated = |has_new_agent, mut findings| {
+        causes::group(&mut findings, &Cluster::default(), None);
+        let status = ClusterStatus {
+            has_new_agent,
+            findings,
+            ..ClusterStatus::new(HostSection::ThisHost, Err(anyhow!("unused")))
+        };
+        status.may_be_outdated()
+    };
+
+    assert!(may_be_outdated(true, vec![no_cidr()]));
+    assert!(!may_be_outdated(true, vec![no_cidr(), waiting]));
+    assert!(!may_be_outdated(false, vec![no_cidr()]));
+    assert!(!may_be_outdated(true, vec![no_route("its flannel uses VNI 2")]));
+}
