@@ -57,6 +57,8 @@ pub(crate) struct Shape {
     pub host: &'static dyn Host,
     pub type_: JsonType,
     pub list_type: Option<ListType>,
+    /// Whether `type` is set, but is no JSON type. Such a schema is refused.
+    pub is_type_invalid: bool,
     pub is_nullable: bool,
     pub is_int_or_string: bool,
     pub is_embedded: bool,

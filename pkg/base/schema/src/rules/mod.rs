@@ -150,13 +150,11 @@ pub(crate) fn validate_default(
     };
 
     let mut nested_report = Report::default();
-    report_untyped_rules(
-        shape,
-        std::ptr::eq(shape, root),
-        default,
-        location,
-        &mut nested_report,
-    );
+    // Kubernetes refuses such a default for its type, before it compiles the rules.
+    if !meets_invalid_type(shape, default) {
+        let is_root = std::ptr::eq(shape, root);
+        report_untyped_rules(shape, is_root, default, location, &mut nested_report);
+    }
 
     let before = budget.clone();
     for old in [Some(default), None] {
@@ -177,6 +175,17 @@ pub(crate) fn validate_default(
     }
 
     report.extend(nested_report);
+}
+
+/// Whether the schema of any part of a value has an invalid `type`.
+fn meets_invalid_type(shape: &Shape, value: &Value) -> bool {
+    let meets = |child: Option<&Shape>, part| child.is_some_and(|child| meets_invalid_type(child, part));
+    shape.is_type_invalid
+        || match value {
+            Value::Array(items) => items.iter().any(|item| meets(shape.items.as_deref(), item)),
+            Value::Object(fields) => fields.iter().any(|(name, field)| meets(shape.child(name), field)),
+            _ => false,
+        }
 }
 
 /// Reports the parts of a default that have rules, but no CEL type. Kubernetes skips such properties, but not

@@ -168,6 +168,7 @@ fn build_structure(schema: &Value, children: &[Child<'_>], host: &'static dyn Ho
         host,
         type_: JsonType::of(schema),
         list_type: ListType::of(schema),
+        is_type_invalid: JsonType::of(schema) == JsonType::Unspecified && !schema.text("type").is_empty(),
         is_nullable: schema.flag("nullable"),
         is_int_or_string: schema.flag(INT_OR_STRING),
         is_embedded: schema.flag(EMBEDDED),
