@@ -150,7 +150,7 @@ pub(crate) fn validate_default(
     };
 
     let mut nested_report = Report::default();
-    // Kubernetes refuses such a default for its type, before it compiles the rules.
+    // The invalid type is an error already. Kubernetes refuses most such defaults without compiling rules.
     if !meets_invalid_type(shape, default) {
         let is_root = std::ptr::eq(shape, root);
         report_untyped_rules(shape, is_root, default, location, &mut nested_report);

@@ -1,5 +1,6 @@
 //! The tables have the responses of kube-apiserver 1.34.3, with the errors sorted. Rows with `since` follow
-//! the source of that version.
+//! the source of that version. For a default whose schema has an unknown `type`, they omit kube-apiserver's
+//! second error, which svcnet does not report.
 
 use serde_json::{Value, json};
 use svcnet_api::{FieldError, FieldPath, Fields};
