@@ -14,8 +14,9 @@ use svcnet_model::wellknown::component;
 use svcnet_why::node_ports::{PORTS, PortConflicts, PortsQuery};
 use svcnet_why::underlay::{ApiPaths, NodeAddresses, SilentNode, Witnesses};
 use svcnet_why::{Cluster, Reason};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::checks::expects_agent;
 use crate::host::findings::unresponsive_peers;
 use crate::host_health::{HEALTH, HostHealth};
 use crate::host_inspection::{HOST, HostInspection, HostQuery, PODS_MAX};
@@ -28,6 +29,10 @@ pub(crate) const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
 const FORWARDING_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long the inspection of a host waits for the report, which hangs if a disk does.
 const HEALTH_DELAY_MAX: Duration = Duration::from_millis(500);
+/// How long an agent may be absent while it moves to another API server. It tries to reconnect after 0.2, 0.6
+/// and 1.4 seconds.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(400);
 /// How long a report may take before the servers probe the node.
 const SILENCE_DELAY: Duration = Duration::from_secs(3);
 /// How many of the nodes that are not ready the servers probe. Many at once usually share a cause.
@@ -46,6 +51,8 @@ pub struct AgentQuery {
     host: HostQuery,
     has_addresses: bool,
     has_routes: bool,
+    /// How long to wait for an agent that is not connected.
+    reconnect_timeout: Duration,
     api_paths: ApiPaths,
     witnesses: Witnesses,
     addresses: NodeAddresses,
@@ -96,6 +103,11 @@ impl AgentQuery {
                 host: HostQuery::default(),
                 has_addresses,
                 has_routes,
+                reconnect_timeout: if expects_agent(found) {
+                    RECONNECT_TIMEOUT
+                } else {
+                    Duration::ZERO
+                },
                 api_paths: api_paths.remove(&name).unwrap_or_default(),
                 witnesses: Witnesses::of(cluster, &name),
                 addresses: addresses.clone(),
@@ -149,7 +161,7 @@ impl AgentQuery {
     ) -> (Result<NodeReport, QueryError>, Evidence) {
         let deadline = Instant::now() + duration;
         let report = async {
-            let request = confirm_silence(|| agents.post(node, REPORT, &self.report));
+            let request = confirm_silence(self.reconnect_timeout, || agents.post(node, REPORT, &self.report));
             match timeout(duration, request).await {
                 Ok(report) => report,
                 Err(_) => Err(cause_of_timeout(agents, node).await),
@@ -169,7 +181,14 @@ impl AgentQuery {
             match timeout(HEALTH_DELAY_MAX, report.clone()).await {
                 Ok(Err(_)) => None,
                 _ if self.recent_health.is_some() => self.recent_health.clone().map(Ok),
-                _ => query_health(agents, node, deadline).await,
+                Ok(Ok(_)) => query_health(agents, node, deadline).await,
+                Err(_) => match query_health(agents, node, deadline).await {
+                    // The agent may have been reconnecting.
+                    Some(Err(_)) if report.clone().await.is_ok() => {
+                        query_health(agents, node, deadline).await
+                    }
+                    health => health,
+                },
             }
         };
         let silence = async {
@@ -263,16 +282,26 @@ pub(crate) async fn query_health(
     }
 }
 
-/// Repeats a request once before the agent is blamed. The connection also breaks if the API server exits, or
-/// if its address moves to another server.
-async fn confirm_silence<T, F>(mut request: impl FnMut() -> F) -> Result<T, QueryError>
+/// Repeats a request before the agent is blamed. The connection also breaks if the API server exits, or if its
+/// address moves to another server. An agent that moves to another server is briefly connected to none.
+async fn confirm_silence<T, F>(
+    reconnect_timeout: Duration,
+    mut request: impl FnMut() -> F,
+) -> Result<T, QueryError>
 where
     F: Future<Output = Result<T, QueryError>>,
 {
-    match request().await {
-        Err(error @ QueryError::Silent { .. }) if !error.is_undecodable() => request().await,
-        response => response,
+    let mut response = request().await;
+    if matches!(&response, Err(error @ QueryError::Silent { .. }) if !error.is_undecodable()) {
+        response = request().await;
     }
+
+    let deadline = Instant::now() + reconnect_timeout;
+    while matches!(response, Err(QueryError::NoAgent { .. })) && Instant::now() < deadline {
+        sleep(RECONNECT_INTERVAL).await;
+        response = request().await;
+    }
+    response
 }
 
 /// Finds out whether the agent or the API server caused a timeout. A query passes the API server and its
@@ -329,11 +358,20 @@ pub(crate) async fn query_all(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use axum::Router;
+    use axum::http::{StatusCode, Uri};
+    use serde_json::{Value, json};
+    use svcnet_model::wellknown::ANNOTATION_ROLES;
+
     use super::*;
 
     async fn outcome(responses: &[Result<(), QueryError>]) -> Result<(), QueryError> {
         let mut responses = responses.iter().cloned();
-        confirm_silence(|| std::future::ready(responses.next().expect("no further request"))).await
+        let request = || std::future::ready(responses.next().expect("no further request"));
+        confirm_silence(RECONNECT_TIMEOUT, request).await
     }
 
     #[tokio::test]
@@ -347,5 +385,43 @@ mod tests {
 
         let denied = [Err(QueryError::Forbidden)];
         assert_eq!(outcome(&denied).await, denied[0]);
+    }
+
+    /// Queries a node through a server that has no connection to its agent for the first requests. The denial
+    /// of later ones shows that they were sent.
+    async fn query_error(annotations: Value, ready: &str, absent_requests: usize) -> QueryError {
+        let node = json!({
+            "metadata": {"name": "n1", "annotations": annotations},
+            "status": {"conditions": [{"type": "Ready", "status": ready}]},
+        });
+        let mut cluster = Cluster::default();
+        cluster.nodes.push(serde_json::from_value(node).unwrap());
+
+        let requests = Arc::new(AtomicUsize::new(0));
+        let server = Router::new().fallback(async move |uri: Uri| {
+            if uri.path().ends_with("/portforward")
+                && requests.fetch_add(1, Ordering::Relaxed) < absent_requests
+            {
+                StatusCode::NOT_FOUND
+            } else {
+                StatusCode::FORBIDDEN
+            }
+        });
+        let agents = Agents::new(kube::Client::new(server, "default"));
+        let queries = AgentQuery::for_nodes(&cluster, false);
+        queries["n1"].ask(&agents, "n1").await.0.unwrap_err()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_agent_of_a_ready_node_gets_time_to_reconnect() {
+        let agent = || json!({ANNOTATION_ROLES: "proxy"});
+        let absent = QueryError::NoAgent {
+            node: "n1".to_string(),
+        };
+
+        assert_eq!(query_error(agent(), "True", 3).await, QueryError::Forbidden);
+        assert_eq!(query_error(agent(), "True", usize::MAX).await, absent);
+        assert_eq!(query_error(agent(), "Unknown", 1).await, absent);
+        assert_eq!(query_error(json!({}), "True", 1).await, absent);
     }
 }

@@ -210,6 +210,11 @@ pub(crate) fn has_role(node: &Node, role: &str) -> bool {
     roles(node).is_some_and(|roles| roles.split(',').any(|known| known == role))
 }
 
+/// Whether the absence of the node's agent would be a finding of its own.
+pub(crate) fn expects_agent(node: &Node) -> bool {
+    node::is_ready(node) && roles(node).is_some()
+}
+
 fn runs_agent(node: &Node) -> bool {
     roles(node).is_some() || !node::has_kubelet(node)
 }
