@@ -96,7 +96,8 @@ pub(super) fn backup(args: &BackupArgs, sources: &SettingSources) -> anyhow::Res
 
 pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let is_this_host = args.root == Path::new("/");
-    if is_this_host && let Some(process) = running_processes(&[Installed::load().run_dir()]).first() {
+    let installed = Installed::load().salvage();
+    if is_this_host && let Some(process) = running_processes(&[installed.run_dir()]).first() {
         bail!(
             "nothing was restored, because {process} is running: run `svcnet stop` first, which also stops \
              the pods, or stop only that process ({})",
@@ -109,6 +110,7 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     options.role = args.role;
     options.skips_volumes = args.skip_volumes;
     options.allows_missing_disks = args.allow_missing_disks;
+    options.host_data_dir = is_this_host.then(|| installed.data_dir());
     if args.only_volumes {
         options.scope = Scope::Volumes;
     } else if args.keep_data {

@@ -62,6 +62,12 @@ fn backups_and_restores_notice_missing_disks_and_keep_surviving_ones() {
         new.run(&format!("cat {VOLUME}/orders /mnt/ssd/volumes/photo")),
         "tuesday\nphoto"
     );
+    stop(&mut new);
+    drop(new);
+
+    let mut replacement = empty_machine(&host, "spare", root.path());
+    replacement.run("mount -t tmpfs tmpfs /mnt");
+    a_node_with_another_data_directory_gets_only_the_volumes(&mut replacement);
 }
 
 fn snapshots_wait_for_their_disk(machine: &mut Machine) {
@@ -107,6 +113,12 @@ fn incomplete_backups_fail(machine: &mut Machine) {
 fn a_lost_volume_disk_is_restored(machine: &mut Machine) {
     let restore = format!("{RESTORE} --only-volumes");
     machine.run("umount /mnt/ssd && rm -r $OUTSIDE/ssd");
+    for (flags, suggested) in [
+        ("--only-volumes", "backup --only-volumes --allow-missing-disks`"),
+        ("--keep-data", "backup --keep-data --allow-missing-disks`"),
+    ] {
+        assert_fails(machine, &format!("{RESTORE} {flags}"), suggested);
+    }
     assert_fails(machine, RESTORE, "--only-volumes");
     assert_fails(machine, &restore, "belongs on the disk at /mnt/ssd");
 
@@ -142,4 +154,21 @@ fn a_lost_data_disk_is_restored(machine: &mut Machine) {
     wait_for_status(machine, "svcnet start-empty /mnt/nas/svcnet");
     machine.run("test ! -e /mnt/nas && svcnet start-empty /mnt/nas/svcnet");
     machine.until("ls /mnt/nas/svcnet", "scheduled-box-");
+}
+
+fn a_node_with_another_data_directory_gets_only_the_volumes(machine: &mut Machine) {
+    machine.run(&format!(
+        "svcnet config set server --node-ip {} --disable ingress --restart-grace-period 0s",
+        SERVER[0]
+    ));
+    start(machine);
+    stop(machine);
+
+    let restore = format!("{RESTORE} --allow-missing-disks");
+    assert_fails(machine, &restore, "/var/lib/svcnet has the data of a cluster");
+    machine.run(&format!("{restore} --only-volumes"));
+    assert_eq!(machine.run(&format!("cat {VOLUME}/orders")), "monday");
+    machine.run(&format!(
+        "grep {VOLUME} /var/lib/svcnet/volumes.json && test ! -e {DATA} && ! grep {DATA} /etc/svcnet/config.yaml"
+    ));
 }

@@ -10,15 +10,22 @@ use svcnet_files::identity::{Marker, Registry};
 use svcnet_programs::quote;
 use svcnet_runtime::node_of;
 
-use super::{Plan, Scope, is_missing_or_empty};
+use super::{Plan, RestoreOptions, Scope, is_missing_or_empty};
 use crate::contents::{Class, ETCD_STATE, HOST_REGISTRY, IDENTITY, NODE_KUBECONFIG, STORE, is_safe_path};
 use crate::disks;
 
 impl Plan {
     /// Refuses a data directory with a cluster, unless it is this node's and has outlived the system disk.
     /// `kubeconfig` is that of the backup.
-    pub(super) fn choose_scope(&self, kubeconfig: &[u8]) -> anyhow::Result<Scope> {
-        let Some(found) = self.first_present(IDENTITY.into_iter().chain([STORE, ETCD_STATE]))? else {
+    pub(super) fn choose_scope(
+        &self,
+        kubeconfig: &[u8],
+        host_data_dir: Option<&Path>,
+    ) -> anyhow::Result<Scope> {
+        let Some(found) = cluster_data(&self.data_dir())? else {
+            if let Some(dir) = host_data_dir {
+                self.require_no_cluster(dir)?;
+            }
             return Ok(Scope::All);
         };
 
@@ -46,6 +53,23 @@ impl Plan {
         )
     }
 
+    /// The restored settings would take the host out of the cluster that it has in another data directory.
+    fn require_no_cluster(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let Some(found) = cluster_data(data_dir)? else {
+            return Ok(());
+        };
+        let alternative = if self.has_item(Class::Volume) {
+            ". `svcnet restore FILE --only-volumes` restores only lost volumes"
+        } else {
+            ""
+        };
+        bail!(
+            "nothing was restored, because this host's data directory {} has the data of a cluster ({found}). \
+             To replace that cluster, run `svcnet stop` and move the directory's content away{alternative}",
+            data_dir.display()
+        )
+    }
+
     pub(super) fn require_own_data(&self, kubeconfig: &[u8]) -> anyhow::Result<()> {
         ensure!(
             self.has_own_data(kubeconfig)?,
@@ -58,7 +82,7 @@ impl Plan {
     }
 
     /// The data directory that gets the volumes. It may have been moved since the backup.
-    pub(super) fn find_data_dir(&self) -> anyhow::Result<PathBuf> {
+    pub(super) fn find_data_dir(&self, host_data_dir: Option<&Path>) -> anyhow::Result<PathBuf> {
         ensure!(
             self.has_item(Class::Volume),
             "{} has no volumes: use a file of `svcnet backup --volumes`",
@@ -69,7 +93,10 @@ impl Plan {
         }
 
         let mut recorded = Registry::new(HOST_REGISTRY).entries()?.into_keys();
-        recorded.find(|dir| self.is_of_node(dir)).with_context(|| {
+        // A replacement may have neither the name nor the data directory of the lost node.
+        let configured = host_data_dir.filter(|dir| dir.join(NODE_KUBECONFIG).exists());
+        let found = recorded.find(|dir| self.is_of_node(dir));
+        found.or(configured.map(Path::to_path_buf)).with_context(|| {
             format!(
                 "nothing was restored, because {} has no node: mount its disk, or omit --only-volumes{}",
                 self.data_dir().display(),
@@ -80,7 +107,7 @@ impl Plan {
 
     /// Fails if an item would be written or registered below the mount point of a missing disk. That disk may
     /// have newer data, and would later hide the item.
-    pub(super) fn require_disks(&self) -> anyhow::Result<()> {
+    pub(super) fn require_disks(&self, options: &RestoreOptions) -> anyhow::Result<()> {
         let data_dir = self.data_dir();
         let mut paths = BTreeSet::new();
         for step in self
@@ -108,12 +135,15 @@ impl Plan {
                 misplaced.push((path, point));
             }
         }
-        ensure!(misplaced.is_empty(), self.explain_missing_disks(&misplaced));
+        ensure!(
+            misplaced.is_empty(),
+            self.explain_missing_disks(&misplaced, options)
+        );
         Ok(())
     }
 
     /// Describes all paths that are not on their disks, each given with the mount point of that disk.
-    fn explain_missing_disks(&self, misplaced: &[(&Path, PathBuf)]) -> String {
+    fn explain_missing_disks(&self, misplaced: &[(&Path, PathBuf)], options: &RestoreOptions) -> String {
         let mut causes = Vec::new();
         let mut links = Vec::new();
         for (path, point) in misplaced {
@@ -133,11 +163,23 @@ impl Plan {
             }
         }
 
+        // Without these flags, the suggested command would restore more than the user has asked for.
+        let scope = match options.scope {
+            Scope::All => "",
+            Scope::SettingsAndVolumes => " --keep-data",
+            Scope::Volumes => " --only-volumes",
+        };
+        let volumes = if options.skips_volumes {
+            " --skip-volumes"
+        } else {
+            ""
+        };
+
         // On a new host, svcnet is not on the PATH yet.
         let program = env::args_os().next().unwrap_or_else(|| "svcnet".into());
         format!(
             "nothing was restored, because {}. Check that each disk or its replacement is mounted{}. To do \
-             without them, run `{} restore {} --allow-missing-disks`",
+             without them, run `{} restore {}{scope}{volumes} --allow-missing-disks`",
             causes.join(", and "),
             links.concat(),
             quote(&program.to_string_lossy()),
@@ -196,7 +238,8 @@ impl Plan {
     fn has_own_data(&self, kubeconfig: &[u8]) -> anyhow::Result<bool> {
         let data_dir = self.data_dir();
         let had_objects = self.has_item(Class::Store) || self.has_item(Class::EtcdState);
-        if !self.is_of_node(&data_dir) || (had_objects && self.first_present([STORE, ETCD_STATE])?.is_none())
+        if !self.is_of_node(&data_dir)
+            || (had_objects && first_present(&data_dir, [STORE, ETCD_STATE])?.is_none())
         {
             return Ok(false);
         }
@@ -228,19 +271,24 @@ impl Plan {
     fn has_item(&self, class: Class) -> bool {
         self.contents.items.iter().any(|item| item.class == class)
     }
+}
 
-    /// The first of these entries that the data directory has.
-    fn first_present(
-        &self,
-        names: impl IntoIterator<Item = &'static str>,
-    ) -> anyhow::Result<Option<&'static str>> {
-        for name in names {
-            if !is_missing_or_empty(&self.data_dir().join(name))? {
-                return Ok(Some(name));
-            }
+/// The first entry of a data directory that belongs to a cluster.
+fn cluster_data(data_dir: &Path) -> anyhow::Result<Option<&'static str>> {
+    first_present(data_dir, IDENTITY.into_iter().chain([STORE, ETCD_STATE]))
+}
+
+/// The first of these entries that a directory has.
+fn first_present(
+    dir: &Path,
+    names: impl IntoIterator<Item = &'static str>,
+) -> anyhow::Result<Option<&'static str>> {
+    for name in names {
+        if !is_missing_or_empty(&dir.join(name))? {
+            return Ok(Some(name));
         }
-        Ok(None)
     }
+    Ok(None)
 }
 
 fn authority(kubeconfig: &[u8]) -> Option<String> {

@@ -50,6 +50,8 @@ pub struct RestoreOptions {
     pub scope: Scope,
     /// Restores to the system disk what the backed-up host had on other disks.
     pub allows_missing_disks: bool,
+    /// The data directory in the host's current settings. That of the backup may be another one.
+    pub host_data_dir: Option<PathBuf>,
 }
 
 /// The part of a backup that is restored. A volume that has data is never replaced.
@@ -111,6 +113,7 @@ impl Default for RestoreOptions {
             skips_volumes: false,
             scope: Scope::All,
             allows_missing_disks: false,
+            host_data_dir: None,
         }
     }
 }
@@ -146,11 +149,12 @@ impl Plan {
             scope: options.scope,
             steps: Vec::new(),
         };
+        let host_data_dir = options.host_data_dir.as_deref();
         match options.scope {
             Scope::All if plan.is_retry() => {}
-            Scope::All => plan.scope = plan.choose_scope(&kubeconfig)?,
+            Scope::All => plan.scope = plan.choose_scope(&kubeconfig, host_data_dir)?,
             Scope::SettingsAndVolumes => plan.require_own_data(&kubeconfig)?,
-            Scope::Volumes => plan.contents.data_dir = plan.find_data_dir()?,
+            Scope::Volumes => plan.contents.data_dir = plan.find_data_dir(host_data_dir)?,
         }
 
         for (item, bytes) in plan.contents.items.iter().zip(sizes) {
@@ -169,7 +173,7 @@ impl Plan {
         }
 
         if plan.is_this_host() && !options.allows_missing_disks {
-            plan.require_disks()?;
+            plan.require_disks(options)?;
         }
 
         // The leftovers of an interrupted run take space until they are removed.
