@@ -209,13 +209,12 @@ fn finds_what_stops_lan_queries(lab: &Lab) {
         lab,
         "-n kube-system annotate service lan-dns metallb.io/loadBalancerIPs=10.45.0.2",
     );
-    // The client also sends its mDNS queries from its IPv6 link-local address.
+    // mDNS queries from the client's IPv6 link-local address are still answered.
     let mut machines = ["n1", "n2"].map(|node| Machine::of(lab, node));
     for machine in &mut machines {
         machine.run(
             "nft 'add table inet fw; add chain inet fw input { type filter hook input priority 0; };
-              add rule inet fw input ip saddr 172.30.0.100 udp dport { 5353, 10053 } drop;
-              add rule inet fw input meta nfproto ipv6 udp dport 5353 drop'",
+              add rule inet fw input ip saddr 172.30.0.100 udp dport { 5353, 10053 } drop'",
         );
     }
 

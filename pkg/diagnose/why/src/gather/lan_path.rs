@@ -45,8 +45,12 @@ impl Collector<'_> {
         let obstacle = match &lookup {
             Lookup::Found {
                 lan_query: Some(query),
+                address,
                 ..
-            } if query.is_multicast() => self.check_multicast_path(cluster, source, plan, query).await,
+            } if query.is_multicast() => {
+                self.check_multicast_path(cluster, source, plan, query, *address)
+                    .await
+            }
             Lookup::Found {
                 lan_query: Some(_), ..
             } => self.check_zone_path(cluster, source).await,
@@ -105,17 +109,20 @@ impl Collector<'_> {
         }
     }
 
-    /// Sends the query from the client, if this process can enter it.
+    /// Sends the query from the client, if this process can enter it. It uses the family of `address`,
+    /// because a response in the other one does not help a client that queries in only one.
     async fn check_multicast_path(
         &self,
         cluster: &mut Cluster,
         source: &SourceArg,
         plan: &Plan,
         query: &LanQuery,
+        address: IpAddr,
     ) -> Option<Lookup> {
         let client = self.client.clone()?;
         let client_query = query.clone();
-        let sending = spawn_blocking(move || client.netns.run(|| client_query.send_multicast())?);
+        let sending =
+            spawn_blocking(move || client.netns.run(|| client_query.send_multicast(Some(address)))?);
         let sent: anyhow::Result<BTreeSet<IpAddr>> = sending.await.unwrap_or_else(|error| Err(error.into()));
 
         let name = &query.name;

@@ -62,7 +62,7 @@ impl LanQuery {
         );
 
         if self.is_multicast() {
-            return self.send_multicast().map(Some);
+            return self.send_multicast(None).map(Some);
         }
 
         // The zone is only served on the addresses of the Node.
@@ -88,13 +88,17 @@ impl LanQuery {
     }
 
     /// Sends a one-shot query on each link (RFC 6762, section 5.1), which responders answer by unicast.
-    pub(super) fn send_multicast(&self) -> anyhow::Result<BTreeSet<IpAddr>> {
+    /// With `family_of`, only the address family of that address is used.
+    pub(super) fn send_multicast(&self, family_of: Option<IpAddr>) -> anyhow::Result<BTreeSet<IpAddr>> {
         let mut sources = uplink_addresses()?;
         // One link-local address for each link is enough for IPv6.
         sources.retain(|source| match source.net.addr() {
             IpAddr::V4(_) => true,
             IpAddr::V6(address) => address.is_unicast_link_local(),
         });
+        if let Some(address) = family_of {
+            sources.retain(|source| source.net.addr().is_ipv4() == address.is_ipv4());
+        }
 
         let sockets: Vec<UdpSocket> = sources
             .iter()
