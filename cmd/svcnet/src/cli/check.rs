@@ -190,6 +190,9 @@ fn all_findings(args: &Args, sources: &SettingSources) -> anyhow::Result<Vec<Fin
     } else {
         if !args.disable_agent {
             findings.extend(rules::samples(&args.disable, args.proxy_mode, &ranges.pods).load());
+            if args.proxy_mode == svcnet_proxy::Mode::Ipvs && AgentRole::Proxy.is_enabled(&args.disable) {
+                findings.push(svcnet_check::ipvs());
+            }
         }
         if !args.unknown_ranges {
             findings.extend(svcnet_check::ranges_at(&locations, &ranges));

@@ -10,7 +10,7 @@ use svcnet_netlink::netns::NetNs;
 use svcnet_netlink::nft::{Batch, Chain, ChainKind, Family, Hook, PRIORITY_DSTNAT, Socket, Table};
 use svcnet_netlink::qdisc::TokenBucket;
 use svcnet_netlink::routing_rule::RoutingRule;
-use svcnet_netlink::{Rtnl, conntrack, nft, rt, sysctl, tun};
+use svcnet_netlink::{Rtnl, conntrack, ipvs, nft, rt, sysctl, tun};
 use svcnet_overlay::Mode;
 
 use crate::finding::{Finding, Verdict};
@@ -78,6 +78,22 @@ pub(crate) fn kernel_features(mode: Mode) -> Vec<Finding> {
         }
         Err(error) => vec![Finding::missing(what, error, "entering one needs CAP_SYS_ADMIN")],
     }
+}
+
+/// Checks for IPVS, which only the proxy's ipvs mode needs. Creates no dummy link: loading that module would add
+/// a link to the host's namespace.
+pub fn ipvs() -> Finding {
+    let result = match ipvs::Socket::open() {
+        Ok(Some(_)) => Ok(()),
+        Ok(None) => Err(Kernel::read().explain_missing(&[KernelOption::with_module("IP_VS", "ip_vs")])),
+        Err(error) => Err(error.to_string()),
+    };
+    finding(
+        "IPVS",
+        result.map_err(|cause| format!("the proxy will use nftables instead: {cause}")),
+        "for --proxy-mode ipvs, which also needs the module dummy",
+        Verdict::Optional,
+    )
 }
 
 fn probe_features(mode: Mode) -> Vec<Finding> {

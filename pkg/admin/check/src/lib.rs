@@ -39,6 +39,7 @@ pub use etcd::etcd_ports;
 pub use features::features;
 pub use finding::{Finding, Verdict};
 pub use host::{KUBECTL, Locations, full_disk, ranges, ranges_at};
+pub use kernel_features::ipvs;
 pub use pod_network::pod_network;
 
 /// Checks what `svcnet lab` needs. Labs do not use this host's network.

@@ -222,6 +222,14 @@ fn an_unsupported_proxy_mode_falls_back() {
         "{status:?}"
     );
 
+    // The check does not try the module dummy, which may be all that the kernel lacks.
+    let check = svcnet_on_n1(&lab, &["check", "--proxy-mode=ipvs"]);
+    assert_eq!(
+        check.out.contains("the proxy will use nftables instead"),
+        message.contains("module ip_vs"),
+        "{check:?}"
+    );
+
     let log = lab.lab(&["logs"], &["n1"]).out;
     let warnings = log
         .matches("this host does not support the configured proxy mode")
