@@ -136,6 +136,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     };
     let pairs = after.denied_pairs(&before, &objects.ports);
     print_findings(&format!("{verdict} between pods"), &pairs);
+    if let unchecked @ [first, ..] = after.unchecked_pods(&before, &objects.ports).as_slice() {
+        eprintln!(
+            "svcnet: connections to isolated pods that declare no containerPort are not checked ({}, such as \
+             {first})",
+            unchecked.len()
+        );
+    }
 
     let internet = after.denied_internet(&before);
     if !internet.is_empty() {

@@ -266,6 +266,24 @@ impl State {
         list(findings)
     }
 
+    /// The pods that [`Self::denied_pairs`] cannot check because they declare no port, although a new or changed
+    /// NetworkPolicy isolates them for ingress.
+    pub fn unchecked_pods(
+        &self,
+        before: &Self,
+        ports: &BTreeMap<ObjectKey, Vec<(Protocol, u16)>>,
+    ) -> Vec<&ObjectKey> {
+        let mut unchecked = Vec::new();
+        for (key, pod) in &self.view.pods {
+            let old = before.view.isolating(key, pod, Direction::Ingress);
+            let new: Vec<_> = self.view.isolating(key, pod, Direction::Ingress).collect();
+            if ports.get(key).is_none_or(Vec::is_empty) && !new.is_empty() && !old.eq(new) {
+                unchecked.push(key);
+            }
+        }
+        unchecked
+    }
+
     /// The pods that reach the internet in `before`, and that a ClusterNetworkPolicy denies it in this state.
     pub fn denied_internet(&self, before: &Self) -> Vec<TierFinding> {
         let target = Target {

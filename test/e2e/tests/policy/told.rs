@@ -65,6 +65,11 @@ fn slow_policy_audit_shows_the_effect_of_a_policy() {
         "{audit:?}"
     );
 
+    std::fs::write(&file, POLICY.replace("app: web", "app: spy")).unwrap();
+    let audit = lab.exec("n1", &[&svcnet, "policy", "audit", "-f", &file]);
+    let unchecked = "declare no containerPort are not checked (1, such as default/spy)";
+    assert!(audit.err.contains(unchecked), "{audit:?}");
+
     std::fs::write(&file, CLUSTER_POLICY).unwrap();
     let audit = lab.exec("n1", &[&svcnet, "policy", "audit", "-f", &file]);
     assert!(audit.err.contains("is not installed"), "{audit:?}");
