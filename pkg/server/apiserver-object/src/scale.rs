@@ -182,10 +182,8 @@ fn selector(selector: &Value) -> String {
 pub fn apply(workload: &Value, scale: &Value, paths: Option<&Paths>) -> Result<Value, ApiError> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
     // A custom resource gets the error for its own field instead.
-    if replicas < 0 && paths.is_none() {
-        let path = FieldPath::new("spec").child("replicas");
-        let error = FieldError::invalid(path, replicas, "must be greater than or equal to 0");
-        return Err(ApiError::invalid(&SCALE, meta_text(workload, "name"), &[error]));
+    if paths.is_none() {
+        validate_built_in(meta_text(workload, "name"), scale)?;
     }
 
     let mut new = workload.clone();
@@ -202,8 +200,40 @@ pub fn apply(workload: &Value, scale: &Value, paths: Option<&Paths>) -> Result<V
     Ok(new)
 }
 
+/// Validates the Scale of a built-in kind. Kubernetes also validates the metadata that it then discards.
+fn validate_built_in(name: &str, scale: &Value) -> Result<(), ApiError> {
+    let mut errors = SCALE.validate(scale, None);
+    // The URL supplies these.
+    errors.retain(|error| {
+        !matches!(
+            error.path.to_string().as_str(),
+            "metadata.name" | "metadata.namespace"
+        )
+    });
+
+    let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
+    if replicas < 0 {
+        let path = FieldPath::new("spec").child("replicas");
+        errors.push(FieldError::invalid(
+            path,
+            replicas,
+            "must be greater than or equal to 0",
+        ));
+    }
+
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid(&SCALE, name, &errors))
+    }
+}
+
 /// The applied configuration of a workload that has the fields of an applied Scale.
 pub fn applied(kind: &Kind, scale: &Value, paths: Option<&Paths>) -> Result<Value, ApiError> {
+    if paths.is_none() {
+        validate_built_in(meta_text(scale, "name"), scale)?;
+    }
+
     let metadata = copy_metadata(scale, &["name", "namespace", "uid", "resourceVersion"]);
     let mut workload = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata});
 
@@ -270,5 +300,19 @@ mod tests {
             "Scale.autoscaling \"web\" is invalid: spec.replicas: Invalid value: -1: must be greater than or \
              equal to 0"
         );
+    }
+
+    #[test]
+    fn the_metadata_of_a_scale_is_validated() {
+        let workload = json!({"metadata": {"name": "web"}, "spec": {"replicas": 3}});
+        let scale = |label: &str| json!({"metadata": {"name": "web", "labels": {label: "a"}}});
+        assert!(apply(&workload, &scale("a"), None).is_ok());
+
+        let expected = "Scale.autoscaling \"web\" is invalid: metadata.labels: Invalid value: \"a b\"";
+        let invalid = scale("a b");
+        for result in [apply(&workload, &invalid, None), applied(&SCALE, &invalid, None)] {
+            let message = result.unwrap_err().message;
+            assert!(message.starts_with(expected), "{message}");
+        }
     }
 }
