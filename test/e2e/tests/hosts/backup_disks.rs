@@ -169,6 +169,6 @@ fn a_node_with_another_data_directory_gets_only_the_volumes(machine: &mut Machin
     machine.run(&format!("{restore} --only-volumes"));
     assert_eq!(machine.run(&format!("cat {VOLUME}/orders")), "monday");
     machine.run(&format!(
-        "grep {VOLUME} /var/lib/svcnet/volumes.json && test ! -e {DATA} && ! grep {DATA} /etc/svcnet/config.yaml"
+        "test -e /mnt/ssd/volumes/.svcnet-id && test ! -e {DATA} && ! grep {DATA} /etc/svcnet/config.yaml"
     ));
 }

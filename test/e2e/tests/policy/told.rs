@@ -12,6 +12,16 @@ spec:
     ports: [{port: 80}]
 ";
 
+const DEPLOYMENT_WITHOUT_PORTS: &str = "apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  template:
+    metadata: {labels: {app: web}}
+    spec: {containers: [{name: web, image: nginx}]}
+";
+
 const CLUSTER_POLICY: &str = "apiVersion: policy.networking.k8s.io/v1alpha2
 kind: ClusterNetworkPolicy
 metadata: {name: closed}
@@ -65,9 +75,9 @@ fn slow_policy_audit_shows_the_effect_of_a_policy() {
         "{audit:?}"
     );
 
-    std::fs::write(&file, POLICY.replace("app: web", "app: spy")).unwrap();
-    let audit = lab.exec("n1", &[&svcnet, "policy", "audit", "-f", &file]);
-    let unchecked = "declare no containerPort are not checked (1, such as default/spy)";
+    std::fs::write(&file, format!("{DEPLOYMENT_WITHOUT_PORTS}---\n{POLICY}")).unwrap();
+    let audit = lab.exec("n1", &[&svcnet, "policy", "audit", "-n", "shop", "-f", &file]);
+    let unchecked = "declare no containerPort are not checked (1, such as shop/web";
     assert!(audit.err.contains(unchecked), "{audit:?}");
 
     std::fs::write(&file, CLUSTER_POLICY).unwrap();
