@@ -13,6 +13,7 @@ from ..difference import Difference, acceptance, fields
 from ..stored import REMOVED, comparable, with_facts, words
 
 PATCHES = {"merge patch": MERGE, "strategic merge patch": STRATEGIC}
+ADDRESSES = "/apis/networking.k8s.io/v1/ipaddresses"
 
 
 class Api:
@@ -66,6 +67,8 @@ class Api:
                     stored = after
         finally:
             self.delete(kind.path, created)
+            if name == "Service":
+                self.release_leaked_addresses(counts)
 
     def change(self, path: str, step: Step, stored: tuple[Answer, Answer]) -> tuple[Answer, Answer]:
         answers = []
@@ -89,6 +92,21 @@ class Api:
                 left = side.client.ask("GET", url)
                 if left.accepted and left.body["metadata"].get("finalizers"):
                     side.client.ask("PATCH", url, {"metadata": {"finalizers": None}}, MERGE)
+
+    def release_leaked_addresses(self, counts: Counter[str]) -> None:
+        """Deletes the IPAddresses of deleted Services, only in Kubernetes.
+
+        kube-apiserver's repair loop allocates an address again if its cache still has the Service, and keeps it
+        for a minute (`repairip.go`).
+        """
+        client = self.both.kubernetes.client
+        for address in client.ask("GET", ADDRESSES).body["items"]:
+            parent = address["spec"]["parentRef"]
+            if parent["resource"] != "services":
+                continue
+            if client.ask("GET", f"/api/v1/namespaces/{parent['namespace']}/services/{parent['name']}").status == 404:
+                client.ask("DELETE", f"{ADDRESSES}/{address['metadata']['name']}")
+                counts["addresses that Kubernetes leaked"] += 1
 
 
 def compare(subject: str, answers: tuple[Answer, Answer], given: set[str]) -> list[Difference]:
