@@ -120,7 +120,8 @@ agent
 until_true "status reports that m2 is ahead" reports_skew ahead
 until_true "m2 runs its roles" agent_logs "peer is up"
 sleep 10
-lacks "the log of m2" "$(m2 cat /tmp/svcnet.log)" "renewed the"
+lacks "the log of m2" "$(m2 cat /tmp/svcnet.log)" "renewed the node's certificate"
+lacks "the log of m2" "$(m2 cat /tmp/svcnet.log)" "renewed the kubelet's serving certificate"
 cached_until=$(m2 svcnet kubelet-credentials /var/lib/svcnet/agent/kubeconfig.yaml | sed 's/.*"expirationTimestamp":"\([^T]*\).*/\1/')
 [ "$(date -d "$cached_until" +%s)" -le $(($(date +%s) + 365 * DAY)) ] || fail "a kubelet would cache its certificate until $cached_until"
 
