@@ -16,11 +16,11 @@ use svcnet_why::underlay::{ApiPaths, NodeAddresses, SilentNode, Witnesses};
 use svcnet_why::{Cluster, Reason};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::checks::expects_agent;
 use crate::host::findings::unresponsive_peers;
 use crate::host_health::{HEALTH, HostHealth};
 use crate::host_inspection::{HOST, HostInspection, HostQuery, PODS_MAX};
 use crate::node_report::{NodeReport, REPORT, ReportQuery, Reports};
+use crate::node_roles::expects_agent;
 use crate::routing_objects::{RecentResponses, recent_responses};
 
 /// The timeout for an agent. A report takes at most about a second, plus the comparison of the proxy's rules.

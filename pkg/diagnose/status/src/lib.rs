@@ -50,6 +50,7 @@ mod inventory;
 mod json;
 mod missing_resources;
 mod node_report;
+mod node_roles;
 mod pod_warnings;
 mod problem_ids;
 mod problems;

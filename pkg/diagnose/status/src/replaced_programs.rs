@@ -8,7 +8,7 @@ use svcnet_model::types::Pod;
 use svcnet_model::wellknown::VERSION_SUFFIX;
 use svcnet_text::table;
 
-use crate::checks::has_role;
+use crate::node_roles::has_role;
 
 /// A label that identifies the pods of a program that svcnet replaces.
 struct ProgramLabel {

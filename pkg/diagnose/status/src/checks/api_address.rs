@@ -2,10 +2,10 @@
 
 use svcnet_model::wellknown::{ROLE_SERVER, component};
 
-use super::nodes::has_role;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::Finding;
+use crate::node_roles::has_role;
 
 pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
     let cluster = &view.objects.cluster;

@@ -6,11 +6,11 @@ use jiff::Timestamp;
 use svcnet_model::wellknown::ROLE_SERVER;
 use svcnet_why::Cluster;
 
-use super::has_role;
 use crate::catalogue::FindingId as Id;
 use crate::count;
 use crate::finding::{Finding, ObjectRef};
 use crate::host_health::{HostHealth, Hosts};
+use crate::node_roles::has_role;
 
 /// 2026-01-01. This program was written later.
 const PLAUSIBLE_TIME_MIN: Timestamp = Timestamp::constant(1_767_225_600, 0);

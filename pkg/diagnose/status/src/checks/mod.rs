@@ -47,7 +47,7 @@ use svcnet_model::read::service::ServicePort;
 use svcnet_model::types::ObjectKey;
 use svcnet_why::Cluster;
 
-pub(crate) use self::nodes::{expects_agent, has_external_api_server, has_role, node_state};
+pub(crate) use self::nodes::{has_external_api_server, node_state};
 use crate::causes;
 use crate::cluster_view::ClusterView;
 use crate::finding::Finding;

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Node;
 use svcnet_agent_api::QueryError;
 use svcnet_model::read::condition::ConditionStatus;
 use svcnet_model::read::{node, pod};
-use svcnet_model::wellknown::{ANNOTATION_ROLES, CONDITION_POD_NETWORK, ROLE_SERVER};
+use svcnet_model::wellknown::{CONDITION_POD_NETWORK, ROLE_SERVER};
 use svcnet_why::{Cluster, findings};
 
 use super::paths;
@@ -14,6 +14,7 @@ use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::{Detail, Finding, ObjectRef, Remedy};
 use crate::host::{self, HostStatus};
+use crate::node_roles::{has_role, roles};
 use crate::{abbreviated_list, count};
 
 pub(super) fn check(view: &ClusterView) -> Vec<Finding> {
@@ -200,19 +201,6 @@ pub(super) fn ready_kubelets(cluster: &Cluster) -> BTreeSet<&str> {
         })
         .filter_map(|node| node.metadata.name.as_deref())
         .collect()
-}
-
-fn roles(node: &Node) -> Option<&String> {
-    node.metadata.annotations.as_ref()?.get(ANNOTATION_ROLES)
-}
-
-pub(crate) fn has_role(node: &Node, role: &str) -> bool {
-    roles(node).is_some_and(|roles| roles.split(',').any(|known| known == role))
-}
-
-/// Whether the absence of the node's agent would be a finding of its own.
-pub(crate) fn expects_agent(node: &Node) -> bool {
-    node::is_ready(node) && roles(node).is_some()
 }
 
 fn runs_agent(node: &Node) -> bool {

@@ -9,13 +9,13 @@ use svcnet_overlay::OverlayStatus;
 use svcnet_runtime::reported;
 use svcnet_why::Cluster;
 
-use super::has_role;
 use crate::abbreviated_list;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::Finding;
 use crate::host;
 use crate::host_inspection::{Certainty, Obstacle, ObstacleKind};
+use crate::node_roles::has_role;
 
 /// Findings of a node that explain why its peers get no response.
 const PATH_FAULT_CAUSES: [Id; 14] = [

@@ -3,11 +3,11 @@
 use svcnet_model::read::node;
 use svcnet_model::wellknown::ROLE_SERVER;
 
-use super::nodes::has_role;
 use crate::build::Build;
 use crate::catalogue::FindingId as Id;
 use crate::cluster_view::ClusterView;
 use crate::finding::Finding;
+use crate::node_roles::has_role;
 
 /// A kubelet may be this many minor versions older than the API server, and never newer (Kubernetes' version
 /// skew policy).
