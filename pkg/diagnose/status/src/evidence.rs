@@ -291,17 +291,24 @@ async fn confirm_silence<T, F>(
 where
     F: Future<Output = Result<T, QueryError>>,
 {
-    let mut response = request().await;
-    if matches!(&response, Err(error @ QueryError::Silent { .. }) if !error.is_undecodable()) {
-        response = request().await;
+    let mut deadline = None;
+    let mut was_silent = false;
+    loop {
+        let response = request().await;
+        match &response {
+            Err(error @ QueryError::Silent { .. }) if !error.is_undecodable() && !was_silent => {
+                was_silent = true;
+            }
+            Err(QueryError::NoAgent { .. }) => {
+                let now = Instant::now();
+                if now >= *deadline.get_or_insert(now + reconnect_timeout) {
+                    return response;
+                }
+                sleep(RECONNECT_INTERVAL).await;
+            }
+            _ => return response,
+        }
     }
-
-    let deadline = Instant::now() + reconnect_timeout;
-    while matches!(response, Err(QueryError::NoAgent { .. })) && Instant::now() < deadline {
-        sleep(RECONNECT_INTERVAL).await;
-        response = request().await;
-    }
-    response
 }
 
 /// Finds out whether the agent or the API server caused a timeout. A query passes the API server and its
@@ -374,7 +381,7 @@ mod tests {
         confirm_silence(RECONNECT_TIMEOUT, request).await
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_broken_connection_is_not_blamed_on_the_agent() {
         let reset = Err(QueryError::Silent {
             node: "n1".to_string(),
@@ -382,6 +389,11 @@ mod tests {
         });
         assert_eq!(outcome(&[reset.clone(), Ok(())]).await, Ok(()));
         assert_eq!(outcome(&[reset.clone(), reset.clone()]).await, reset);
+
+        let absent = Err(QueryError::NoAgent {
+            node: "n1".to_string(),
+        });
+        assert_eq!(outcome(&[absent, reset, Ok(())]).await, Ok(()));
 
         let denied = [Err(QueryError::Forbidden)];
         assert_eq!(outcome(&denied).await, denied[0]);
