@@ -110,6 +110,7 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     options.role = args.role;
     options.skips_volumes = args.skip_volumes;
     options.allows_missing_disks = args.allow_missing_disks;
+    options.is_dry_run = args.dry_run;
     options.host_data_dir = is_this_host.then(|| installed.data_dir());
     if args.only_volumes {
         options.scope = Scope::Volumes;

@@ -116,6 +116,10 @@ fn a_lost_volume_disk_is_restored(machine: &mut Machine) {
     for (flags, suggested) in [
         ("--only-volumes", "backup --only-volumes --allow-missing-disks`"),
         ("--keep-data", "backup --keep-data --allow-missing-disks`"),
+        (
+            "--keep-data --dry-run",
+            "backup --keep-data --dry-run --allow-missing-disks`",
+        ),
     ] {
         assert_fails(machine, &format!("{RESTORE} {flags}"), suggested);
     }

@@ -174,12 +174,13 @@ impl Plan {
         } else {
             ""
         };
+        let dry_run = if options.is_dry_run { " --dry-run" } else { "" };
 
         // On a new host, svcnet is not on the PATH yet.
         let program = env::args_os().next().unwrap_or_else(|| "svcnet".into());
         format!(
             "nothing was restored, because {}. Check that each disk or its replacement is mounted{}. To do \
-             without them, run `{} restore {}{scope}{volumes} --allow-missing-disks`",
+             without them, run `{} restore {}{scope}{volumes}{dry_run} --allow-missing-disks`",
             causes.join(", and "),
             links.concat(),
             quote(&program.to_string_lossy()),

@@ -52,6 +52,8 @@ pub struct RestoreOptions {
     pub allows_missing_disks: bool,
     /// The data directory in the host's current settings. That of the backup may be another one.
     pub host_data_dir: Option<PathBuf>,
+    /// The caller will only print the plan, so a suggested command must not restore anything either.
+    pub is_dry_run: bool,
 }
 
 /// The part of a backup that is restored. A volume that has data is never replaced.
@@ -114,6 +116,7 @@ impl Default for RestoreOptions {
             scope: Scope::All,
             allows_missing_disks: false,
             host_data_dir: None,
+            is_dry_run: false,
         }
     }
 }
