@@ -20,6 +20,9 @@ use crate::desired::{Entry, RouteLink, VxlanLink};
 use crate::plan::{Operation, Plan};
 use crate::{Kernel, masquerade};
 
+/// `RTPROT_STATIC`.
+const PROTOCOL_STATIC: u8 = 4;
+
 fn removal_hint(link: &str) -> String {
     if link.starts_with("flannel") {
         "drain this node, stop flannel here, then run svcnet cleanup --foreign flannel".to_string()
@@ -248,10 +251,35 @@ async fn set(entry: Entry, link: u32, rt: &mut Rtnl<Shared>) -> Result<(), rt::E
         Entry::Fdb { mac, destination } => rt.replace_fdb(fdb_entry(link, mac, destination)).await,
         Entry::Neighbour { address, mac } => rt.replace_neighbour(neighbour(link, address, mac)).await,
         Entry::Route { .. } => match route(&entry, link) {
+            Some(route) if entry.is_over_vxlan() => set_vxlan_route(route, rt).await,
             Some(route) => rt.replace_route(route).await,
             None => Ok(()),
         },
     }
+}
+
+/// Linux 6.18 and earlier refuse an on-link IPv6 gateway that a route other than the default one reaches over
+/// another link (`ip6_route_check_nh_onlink`). That may be the route that this one replaces, or a route of the
+/// host that covers the pod networks. A temporary route to the gateway satisfies the check without a gap in
+/// the traffic.
+async fn set_vxlan_route(route: Route, rt: &mut Rtnl<Shared>) -> Result<(), rt::Error> {
+    let result = rt.replace_route(route).await;
+    let (Err(_), Some(gateway @ IpAddr::V6(_))) = (&result, route.gateway) else {
+        return result;
+    };
+
+    // With svcnet's protocol, it would count as drift, and a lasting error would be retried without back-off.
+    // If it is left behind, the next sync deletes it, like any unexpected route on this link.
+    let to_gateway = Route {
+        protocol: PROTOCOL_STATIC,
+        ..Route::on_link(gateway.into(), route.link)
+    };
+    if rt.replace_route(to_gateway).await.is_err() {
+        return result;
+    }
+
+    let result = rt.replace_route(route).await;
+    result.and(rt.delete_route(to_gateway).await)
 }
 
 async fn delete(entry: Entry, link: u32, rt: &mut Rtnl<Shared>) -> Result<(), rt::Error> {

@@ -229,7 +229,7 @@ fn a_thousand_peers_are_set_up_and_one_more_is_three_entries() {
 }
 
 /// A node with pod networks of both families.
-fn dual_stack_node(number: u8, address: &str) -> Arc<Node> {
+pub(crate) fn dual_stack_node(number: u8, address: &str) -> Arc<Node> {
     let mut node = (*node(number, address, true)).clone();
     let spec = node.spec.as_mut().unwrap();
     spec.pod_cidrs

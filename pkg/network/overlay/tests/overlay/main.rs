@@ -6,6 +6,7 @@
 )]
 
 mod flannel;
+mod ipv6_routes;
 mod kernel;
 mod paths;
 mod problems;
