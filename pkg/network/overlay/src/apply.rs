@@ -251,27 +251,37 @@ async fn set(entry: Entry, link: u32, rt: &mut Rtnl<Shared>) -> Result<(), rt::E
         Entry::Fdb { mac, destination } => rt.replace_fdb(fdb_entry(link, mac, destination)).await,
         Entry::Neighbour { address, mac } => rt.replace_neighbour(neighbour(link, address, mac)).await,
         Entry::Route { .. } => match route(&entry, link) {
-            Some(route) if entry.is_over_vxlan() => set_vxlan_route(route, rt).await,
-            Some(route) => rt.replace_route(route).await,
+            Some(route) => set_route(route, entry.over(), rt).await,
             None => Ok(()),
         },
     }
 }
 
-/// Linux 6.18 and earlier refuse an on-link IPv6 gateway that a route other than the default one reaches over
-/// another link (`ip6_route_check_nh_onlink`). That may be the route that this one replaces, or a route of the
-/// host that covers the pod networks. A temporary route to the gateway satisfies the check without a gap in
-/// the traffic.
-async fn set_vxlan_route(route: Route, rt: &mut Rtnl<Shared>) -> Result<(), rt::Error> {
+/// Linux 6.18 and earlier refuse an `onlink` route if the main table reaches its IPv6 gateway over another link,
+/// except by a default route (`ip6_route_check_nh_onlink`). The cause may be the route that this one replaces,
+/// a route of the host that covers the pod networks, or a second link in the nodes' network.
+async fn set_route(route: Route, over: RouteLink, rt: &mut Rtnl<Shared>) -> Result<(), rt::Error> {
     let result = rt.replace_route(route).await;
     let (Err(_), Some(gateway @ IpAddr::V6(_))) = (&result, route.gateway) else {
         return result;
     };
 
-    // With svcnet's protocol, it would count as drift, and a lasting error would be retried without back-off.
-    // If it is left behind, the next sync deletes it, like any unexpected route on this link.
+    // The gateway of a direct route is in a network of its link, so it needs no flag.
+    if over == RouteLink::Underlay {
+        let plain = Route {
+            onlink: false,
+            ..route
+        };
+        return rt.replace_route(plain).await;
+    }
+
+    // A temporary route to the gateway satisfies the check without a gap in the traffic.
+    // If it is left behind, the next sync deletes it, like any unexpected route on the VXLAN link.
     let to_gateway = Route {
+        // With svcnet's protocol, it would count as drift, and a lasting error would be retried without back-off.
         protocol: PROTOCOL_STATIC,
+        // The best metric, so that it overrides a route of the host to that address without replacing it.
+        metric: 1,
         ..Route::on_link(gateway.into(), route.link)
     };
     if rt.replace_route(to_gateway).await.is_err() {

@@ -199,7 +199,14 @@ impl Links {
             source: route.source,
             mtu: route.mtu,
         };
-        if crate::apply::route(&entry, route.link) != Some(*route) {
+
+        // Some kernels accept a direct IPv6 route only without the flag `onlink`.
+        let is_direct_ipv6 = over == RouteLink::Underlay && route.gateway.is_some_and(|ip| ip.is_ipv6());
+        let route = Route {
+            onlink: route.onlink || is_direct_ipv6,
+            ..*route
+        };
+        if crate::apply::route(&entry, route.link) != Some(route) {
             return None;
         }
         Some(entry)

@@ -193,6 +193,18 @@ fn table_routes(routes: &[(u32, Route)], default: Option<Route>) -> Vec<Route> {
             ..copy
         });
     }
+
+    // Linux 6.18 and earlier refuse `onlink` if the main table reaches an IPv6 gateway over another link.
+    let networks: Vec<IpNet> = copies
+        .iter()
+        .filter(|route| route.gateway.is_none())
+        .map(|route| route.destination)
+        .collect();
+    for copy in &mut copies {
+        if let Some(gateway @ IpAddr::V6(_)) = copy.gateway {
+            copy.onlink = !networks.iter().any(|net| net.contains(&gateway));
+        }
+    }
     copies
 }
 

@@ -199,7 +199,10 @@ fn apply(
     let desired = routing(rtnl, desired_uplinks)?;
     let mut changed = observed != desired;
 
-    for (table, route) in desired.routes.difference(&observed.routes) {
+    // A gateway needs the route to its network.
+    let mut missing: Vec<_> = desired.routes.difference(&observed.routes).collect();
+    missing.sort_by_key(|(_, route)| route.gateway.is_some());
+    for (table, route) in missing {
         rtnl.replace_route_in(*table, *route)?;
     }
     for rule in desired.rules.difference(&observed.rules) {

@@ -507,3 +507,24 @@ fn answers_leave_by_the_uplink_of_the_request() {
     assert!(!has_uplink_rules(&world));
     assert!(!world::run(&world.node, "ip", &["rule"]).contains("240.115"));
 }
+
+/// As with Ethernet and Wi-Fi in one LAN.
+#[test]
+fn uplinks_may_share_an_ipv6_network() {
+    let world = World::new();
+    for command in [
+        "addr add 2001:db8:7::11/64 dev far metric 100 nodad",
+        "addr add 2001:db8:7::12/64 dev lan metric 600 nodad",
+        "route add default via 2001:db8:7::1 dev far metric 100",
+        "route add default via 2001:db8:7::1 dev lan metric 600",
+    ] {
+        world::ip(&world.node, command);
+    }
+
+    assert_eq!(program_uplinks(&world), "lan");
+    let routes = world::run(&world.node, "ip", &["-6", "route", "show", "table", "all"]);
+    assert!(
+        routes.contains("default via 2001:db8:7::1 dev lan table "),
+        "{routes}"
+    );
+}
