@@ -195,14 +195,15 @@ fn table_routes(routes: &[(u32, Route)], default: Option<Route>) -> Vec<Route> {
     }
 
     // Linux 6.18 and earlier refuse `onlink` if the main table reaches an IPv6 gateway over another link.
-    let networks: Vec<IpNet> = copies
-        .iter()
-        .filter(|route| route.gateway.is_none())
-        .map(|route| route.destination)
-        .collect();
+    // Without the flag, the most specific route to the gateway must have no gateway itself.
+    let table = copies.clone();
     for copy in &mut copies {
         if let Some(gateway @ IpAddr::V6(_)) = copy.gateway {
-            copy.onlink = !networks.iter().any(|net| net.contains(&gateway));
+            copy.onlink = table
+                .iter()
+                .filter(|route| route.destination.contains(&gateway))
+                .max_by_key(|route| route.destination.prefix_len())
+                .is_none_or(|route| route.gateway.is_some());
         }
     }
     copies

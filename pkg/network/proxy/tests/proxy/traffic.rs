@@ -528,3 +528,20 @@ fn uplinks_may_share_an_ipv6_network() {
         "{routes}"
     );
 }
+
+#[test]
+fn an_ipv6_gateway_may_be_inside_a_network_that_it_routes() {
+    let world = World::new();
+    for command in [
+        "addr add 2001:db8:6::11/64 dev far nodad",
+        "addr add 2001:db8:7::11/64 dev lan nodad",
+        "route add default via 2001:db8:6::1 dev far metric 100",
+        "route add default via 2001:db8:7::1 dev lan metric 600",
+        "route add 2001:db8:8::/64 via 2001:db8:7::1 dev lan",
+        "route add 2001:db8:7::/80 via 2001:db8:7::1 dev lan",
+    ] {
+        world::ip(&world.node, command);
+    }
+
+    assert_eq!(program_uplinks(&world), "lan");
+}
