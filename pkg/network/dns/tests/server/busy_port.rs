@@ -8,7 +8,9 @@ use std::time::Duration;
 use hickory_proto::op::Message;
 use hickory_proto::rr::RecordType;
 use svcnet_dns::{Config, NFT_TABLE};
+use svcnet_netlink::Rtnl;
 use svcnet_netlink::nft::{Chain, ChainKind, Family, Hook, Rule, Ruleset, Socket, Table};
+use svcnet_netlink::route::{Packet, RouteLookup};
 use svcnet_poll::wait_until;
 
 use crate::fixture::{TestServer, config, encode_query, in_netns};
@@ -78,10 +80,17 @@ fn start_server(addresses: &[IpAddr]) -> TestServer {
 
 /// Connects a new UDP socket, as soon as the server has added its address.
 pub(crate) fn connect(server: SocketAddr) -> UdpSocket {
+    // The kernel adds the local route of an IPv6 address later than its prefix route. A socket that connects
+    // in between keeps the prefix route, which on `lo` drops all packets.
+    let mut rtnl = Rtnl::open().unwrap();
+    wait_until("the server has its address", || {
+        rtnl.lookup_route(Packet::to(server.ip())).unwrap() == RouteLookup::Here
+    });
+
     let any = if server.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" };
     let client = UdpSocket::bind(any).unwrap();
     client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-    wait_until("the server has its address", || client.connect(server).is_ok());
+    client.connect(server).unwrap();
     client
 }
 
