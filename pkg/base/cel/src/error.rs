@@ -41,6 +41,8 @@ const QUOTED_BYTES_MAX: usize = 16384;
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// How cel-go begins the message for operands that fit no overload of a function.
 pub(crate) const NO_OVERLOAD: &str = "no such overload";
+/// How cel-go begins the message for a panic, which ends the evaluation.
+pub(crate) const INTERNAL_ERROR: &str = "internal error: ";
 
 /// A writer that fails when it is full.
 struct BoundedWriter {
@@ -147,7 +149,7 @@ impl EvalError {
 
     /// Whether the evaluation must stop, whatever operator encloses the failure.
     pub(crate) fn is_fatal(&self) -> bool {
-        !matches!(self, Self::Failed(_))
+        !matches!(self, Self::Failed(message) if !message.starts_with(INTERNAL_ERROR))
     }
 }
 

@@ -243,7 +243,9 @@ impl<'a> Evaluator<'_, 'a> {
             };
 
             match &error {
-                EvalError::Failed(message) => self.context.meter.charge_work(message.len())?,
+                EvalError::Failed(message) if !error.is_fatal() => {
+                    self.context.meter.charge_work(message.len())?
+                }
                 _ => return Err(error),
             }
             failure.get_or_insert(error);

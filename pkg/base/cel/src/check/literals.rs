@@ -44,10 +44,15 @@ impl Validator {
     /// `is_in_format` is set within a call of `format`, whose list of arguments may mix types.
     fn visit(&mut self, expr: &mut Expr, mut is_in_format: bool) {
         match &expr.kind {
-            Kind::List(optional) if !is_in_format => self.check_homogeneous(&expr.operands, 1, optional),
+            // cel-go reports the first mismatch of a list, and all of a map.
+            Kind::List(optional) if !is_in_format => {
+                self.issues.extend(mismatches(&expr.operands, 1, optional).next());
+            }
             Kind::Map(optional) if !is_in_format && !optional.is_empty() => {
-                self.check_homogeneous(&expr.operands, 2, &[]);
-                self.check_homogeneous(&expr.operands[1..], 2, optional);
+                let keys = mismatches(&expr.operands, 2, &[]);
+                let values = mismatches(&expr.operands[1..], 2, optional);
+                let room = ISSUES_MAX.saturating_sub(self.issues.len());
+                self.issues.extend(keys.chain(values).take(room));
             }
             Kind::Call(call) if call.declaration.function == Function::Format => {
                 is_in_format = true;
@@ -57,8 +62,13 @@ impl Validator {
             _ => {}
         }
 
-        for operand in &mut expr.operands {
+        for (index, operand) in expr.operands.iter_mut().enumerate() {
+            let earlier_issues = self.issues.len();
             self.visit(operand, is_in_format);
+            if index == 0 && matches!(expr.kind, Kind::MapOptional { .. }) && self.issues.len() < ISSUES_MAX {
+                // In cel-go, the macro expands to two copies of its receiver.
+                self.issues.extend_from_within(earlier_issues..);
+            }
         }
 
         match &expr.kind {
@@ -85,21 +95,6 @@ impl Validator {
 
         if let Some(error) = error {
             self.report_program_issue(operand, error.to_string());
-        }
-    }
-
-    fn check_homogeneous(&mut self, items: &[Expr], stride: usize, optional: &[bool]) {
-        let mut expected = None;
-        for (index, item) in items.iter().step_by(stride).enumerate() {
-            let found = match &item.ty {
-                Type::Optional(inner) if optional.get(index) == Some(&true) => inner,
-                other => other,
-            };
-
-            let expected = *expected.get_or_insert(found);
-            if expected != found {
-                return self.report(item, format!("expected type '{expected}' but found '{found}'"));
-            }
         }
     }
 
@@ -205,6 +200,24 @@ impl Validator {
             message,
         });
     }
+}
+
+/// An issue for every `stride`-th item whose type differs from that of the first.
+fn mismatches(items: &[Expr], stride: usize, optional: &[bool]) -> impl Iterator<Item = Issue> {
+    let mut expected = None;
+    let items = items.iter().step_by(stride).enumerate();
+    items.filter_map(move |(index, item)| {
+        let found = match &item.ty {
+            Type::Optional(inner) if optional.get(index) == Some(&true) => inner,
+            other => other,
+        };
+
+        let expected = *expected.get_or_insert(found);
+        (expected != found).then(|| Issue {
+            offset: item.offset,
+            message: format!("expected type '{expected}' but found '{found}'"),
+        })
+    })
 }
 
 /// The first part of an argument to which a verb does not apply. Like cel-go, it looks into the literals of

@@ -141,6 +141,14 @@ impl Output<'_> {
     fn write_map(&mut self, map: &Map<'_>) -> Result<()> {
         let mut keys = Vec::new();
         for key in map.keys(self.meter)? {
+            if !matches!(
+                key,
+                Value::String(_) | Value::Bool(_) | Value::Int(_) | Value::Uint(_)
+            ) {
+                let name = key.type_name();
+                fail!("error during formatting: no formatting function for map key of type {name}");
+            }
+
             let start = self.text.len();
             self.write_item(&key)?;
             keys.push((self.text.split_off(start), key));

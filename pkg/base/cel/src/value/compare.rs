@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use super::map::Key;
+use super::key::Key;
 use super::{Extension, List, Map, Value};
 use crate::budget::Meter;
 use crate::error::{EvalError, Result};

@@ -15,7 +15,7 @@ pub struct List<'a>(Storage<'a>);
 #[derive(Clone)]
 enum Storage<'a> {
     /// The type is that of the whole list, not of its items.
-    Json(&'a [Json], &'a Type),
+    Json(&'a Vec<Json>, &'a Type),
     Owned(Rc<OwnedList<'a>>),
 }
 
@@ -37,7 +37,15 @@ impl<'a> List<'a> {
         self.len() == 0
     }
 
-    pub(super) fn json(items: &'a [Json], declared: &'a Type) -> Self {
+    /// Identifies the list among those that exist.
+    pub(super) fn address(&self) -> usize {
+        match &self.0 {
+            Storage::Json(items, _) => std::ptr::from_ref(*items).addr(),
+            Storage::Owned(owned) => Rc::as_ptr(owned).addr(),
+        }
+    }
+
+    pub(super) fn json(items: &'a Vec<Json>, declared: &'a Type) -> Self {
         Self(Storage::Json(items, declared))
     }
 

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
+use super::key::{Key, MapKey};
 use super::{Text, Value};
 use crate::budget::Meter;
-use crate::error::{EvalError, Result, fail};
+use crate::error::{EvalError, Result};
 use crate::escape::{escape, unescape};
 use crate::types::Type;
 
@@ -35,45 +36,10 @@ enum Storage<'a> {
 
 #[derive(Clone, Default)]
 struct OwnedMap<'a> {
-    entries: BTreeMap<Key<'a>, (Value<'a>, Value<'a>)>,
+    entries: BTreeMap<MapKey<'a>, (Value<'a>, Value<'a>)>,
     depth: u8,
     /// Set for a message, as in `Object.spec`.
     type_name: Option<Arc<str>>,
-}
-
-/// A scalar, such that equal values have equal keys: `1`, `1u` and `1.0` are the same.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Key<'a> {
-    Null,
-    Bool(bool),
-    Integer(i128),
-    Fraction(u64),
-    String(Text<'a>),
-    Duration(i64),
-    Timestamp(i128),
-}
-
-impl<'a> Key<'a> {
-    pub(crate) fn of(value: &Value<'a>, meter: &mut Meter) -> Result<Option<Self>> {
-        Ok(Some(match value {
-            Value::Null => Self::Null,
-            Value::Bool(value) => Self::Bool(*value),
-            Value::Int(value) => Self::Integer((*value).into()),
-            Value::Uint(value) => Self::Integer((*value).into()),
-            Value::Double(value) if value.fract() == 0.0 && value.abs() < 1e38 => {
-                Self::Integer(*value as i128)
-            }
-            Value::Double(value) => Self::Fraction(value.to_bits()),
-            Value::String(text) => {
-                // A lookup compares the key several times.
-                meter.charge_work(text.len() / 2)?;
-                Self::String(text.clone())
-            }
-            Value::Duration(nanoseconds) => Self::Duration(*nanoseconds),
-            Value::Timestamp(timestamp) => Self::Timestamp(timestamp.nanoseconds()),
-            _ => return Ok(None),
-        }))
-    }
 }
 
 impl<'a> Map<'a> {
@@ -114,6 +80,15 @@ impl<'a> Map<'a> {
 
     pub(super) fn lazy(fields: Rc<dyn Fields<'a> + 'a>) -> Self {
         Self(Storage::Lazy(fields))
+    }
+
+    /// Identifies the map among those that exist.
+    pub(super) fn address(&self) -> usize {
+        match &self.0 {
+            Storage::Json(entries, _) => std::ptr::from_ref(*entries).addr(),
+            Storage::Owned(owned) => Rc::as_ptr(owned).addr(),
+            Storage::Lazy(fields) => Rc::as_ptr(fields).addr(),
+        }
     }
 
     pub(crate) fn has_schema(&self) -> bool {
@@ -164,7 +139,7 @@ impl<'a> Map<'a> {
                 Value::read(json, declared.unwrap_or(&Type::Dyn), meter).map(Some)
             }
             Storage::Owned(owned) => {
-                let key = Key::String(Text::Shared(name.into()));
+                let key = MapKey::Scalar(Key::String(Text::Shared(name.into())));
                 Ok(owned.entries.get(&key).map(|(_, value)| value.clone()))
             }
             Storage::Lazy(fields) => meter.suspend_for(|| fields.field(name)),
@@ -174,8 +149,9 @@ impl<'a> Map<'a> {
     pub(crate) fn get(&self, key: &Value<'a>, meter: &mut Meter) -> Result<Option<Value<'a>>> {
         meter.charge_step()?;
         match (&self.0, key) {
+            (Storage::Owned(owned), _) if owned.entries.is_empty() => Ok(None),
             (Storage::Owned(owned), _) => {
-                let entry = Key::of(key, meter)?.and_then(|key| owned.entries.get(&key));
+                let entry = owned.entries.get(&MapKey::of(key, meter)?);
                 Ok(entry.map(|(_, value)| value.clone()))
             }
             (_, Value::String(name)) => self.field(name, meter),
@@ -209,15 +185,16 @@ impl<'a> Map<'a> {
         let Storage::Owned(owned) = &mut self.0 else {
             return Err(EvalError::no_overload());
         };
-        let Some(normalized) = Key::of(&key, meter)? else {
-            fail!("unsupported key type: {}", key.type_name())
-        };
+        let normalized = MapKey::of(&key, meter)?;
 
         // The first entry allocates a whole node of the tree.
         meter.charge_items(if owned.entries.is_empty() { 30 } else { 4 })?;
 
         let owned = Rc::make_mut(owned);
-        owned.depth = value.enclosing_depth()?.max(owned.depth);
+        owned.depth = key
+            .enclosing_depth()?
+            .max(value.enclosing_depth()?)
+            .max(owned.depth);
         let previous = owned.entries.insert(normalized, (key, value));
         Ok(previous.is_none())
     }

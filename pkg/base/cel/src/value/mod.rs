@@ -2,6 +2,7 @@
 
 mod compare;
 mod json;
+mod key;
 mod list;
 mod map;
 mod patch;

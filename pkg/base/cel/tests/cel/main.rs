@@ -62,6 +62,19 @@ fn a_compile_error_quotes_its_line() {
 }
 
 #[test]
+fn mixed_literals_are_reported_as_often_as_in_kubernetes() {
+    for (source, count) in [
+        ("[1, 'a', 'b'].size()", 1),
+        ("{1: 1, 2: 'a', 3: 'b'}.size()", 2),
+        ("[1, 'a'][?0].optMap(v, 1)", 2),
+        ("optional.of(1).optMap(v, [1, 'a'])", 1),
+    ] {
+        let error = fixture::compile(source).unwrap_err().to_string();
+        assert_eq!(error.matches("but found 'string'").count(), count, "{error}");
+    }
+}
+
+#[test]
 fn an_error_in_the_receiver_of_opt_map_is_reported_twice() {
     for name in ["optMap", "optFlatMap"] {
         let error = fixture::compile(&format!("self.x.{name}(v, self.?y)")).unwrap_err();
