@@ -203,7 +203,15 @@ fn apply(
     let mut missing: Vec<_> = desired.routes.difference(&observed.routes).collect();
     missing.sort_by_key(|(_, route)| route.gateway.is_some());
     for (table, route) in missing {
-        rtnl.replace_route_in(*table, *route)?;
+        match rtnl.replace_route_in(*table, *route) {
+            // A route that is about to be deleted may still hide the gateway's network.
+            Err(_) if route.gateway.is_some() && !route.onlink => {
+                let mut route = *route;
+                route.onlink = true;
+                rtnl.replace_route_in(*table, route)?;
+            }
+            result => result?,
+        }
     }
     for rule in desired.rules.difference(&observed.rules) {
         rtnl.add_routing_rule(*rule)?;

@@ -545,3 +545,25 @@ fn an_ipv6_gateway_may_be_inside_a_network_that_it_routes() {
 
     assert_eq!(program_uplinks(&world), "lan");
 }
+
+#[test]
+fn a_route_that_covers_its_ipv6_gateway_can_be_removed() {
+    let world = World::new();
+    for command in [
+        "addr add 2001:db8:6::11/64 dev far nodad",
+        "addr add 2001:db8:7::11/64 dev lan nodad noprefixroute",
+        "route add default via 2001:db8:6::1 dev far",
+        "route add 2001:db8:7::/64 dev lan table 100",
+        "route add default via 2001:db8:7::1 dev lan table 100",
+        "route add 2001:db8:7::/80 via 2001:db8:7::1 dev lan table 100",
+        "-6 rule add from 2001:db8:7::11 table 100",
+    ] {
+        world::ip(&world.node, command);
+    }
+    assert_eq!(program_uplinks(&world), "far lan");
+
+    world::ip(&world.node, "route del 2001:db8:7::/80 table 100");
+    assert_eq!(program_uplinks(&world), "far lan");
+    let routes = world::run(&world.node, "ip", &["-6", "route", "show", "table", "all"]);
+    assert!(!routes.contains("/80"), "{routes}");
+}
