@@ -131,6 +131,13 @@ impl<'a> Context<'a> {
         Ok(VersionedObjects { version, old, new })
     }
 
+    /// Whether the second round also evaluates the match conditions of the webhooks and policies that it does
+    /// not reinvoke. Kubernetes does, and their errors count. Pods are excepted: an injected container does not
+    /// have its token mount and default limits yet, which a condition may rely on.
+    pub(super) fn repeats_all_conditions(&self) -> bool {
+        !self.write.kind.is_pod()
+    }
+
     /// Whether an object must be converted to `version`. Objects of subresources, such as a Scale, are the
     /// same for all versions.
     pub(super) fn needs_conversion(&self, object: &Value, version: &Kind) -> bool {

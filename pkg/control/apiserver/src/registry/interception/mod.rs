@@ -86,8 +86,8 @@ impl Chain {
         })
     }
 
-    /// Applies the mutating policies, then calls the mutating webhooks. A second round follows for those that
-    /// have `reinvocationPolicy: IfNeeded`. Returns whether the object has changed.
+    /// Applies the mutating policies, then calls the mutating webhooks. After a mutation, a second round
+    /// follows for those that have `reinvocationPolicy: IfNeeded`. Returns whether the object has changed.
     pub(crate) async fn mutate(
         &self,
         registry: &Registry,
@@ -129,6 +129,9 @@ impl Chain {
             if Box::pin(webhooks.run(round, old, new.as_deref_mut())).await? {
                 policies.record_change();
                 is_changed = true;
+            }
+            if !policies.should_reinvoke() {
+                break;
             }
         }
 

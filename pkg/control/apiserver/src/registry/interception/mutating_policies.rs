@@ -68,13 +68,14 @@ impl<'a> Mutator<'a> {
         old: Option<&Value>,
         new: &mut Value,
     ) -> Result<bool, ApiError> {
-        if round > 0 && (!self.should_reinvoke || self.reinvocable.is_empty()) {
+        let context = self.context;
+        let is_restricted = round > 0 && !context.repeats_all_conditions();
+        if is_restricted && self.reinvocable.is_empty() {
             return Ok(false);
         }
 
-        let context = self.context;
         let mut invocations = self.select(old, new).await;
-        if round > 0 {
+        if is_restricted {
             invocations.retain(|invocation| self.reinvocable.contains(&invocation.key()));
         }
 
@@ -86,7 +87,7 @@ impl<'a> Mutator<'a> {
         let mut has_changed = false;
         for invocation in &invocations {
             let mutated = self
-                .invoke(invocation, old, new)
+                .invoke(round, invocation, old, new)
                 .await
                 .map_err(|error| self.record_denial(invocation.policy, error))?;
             if let Some(mutated) = mutated {
@@ -104,6 +105,10 @@ impl<'a> Mutator<'a> {
     /// Records that a webhook has changed the object.
     pub(super) fn record_change(&mut self) {
         self.should_reinvoke = true;
+    }
+
+    pub(super) fn should_reinvoke(&self) -> bool {
+        self.should_reinvoke
     }
 
     /// The invocations of a round. As in Kubernetes, all selectors see the object as it is before the round.
@@ -147,6 +152,7 @@ impl<'a> Mutator<'a> {
     /// Returns the mutated object, in the version of `new`, if the policy has changed it.
     async fn invoke(
         &mut self,
+        round: usize,
         invocation: &Invocation<'a>,
         old: Option<&Value>,
         new: &Value,
@@ -181,6 +187,9 @@ impl<'a> Mutator<'a> {
             }
         }
 
+        if round > 0 && !self.reinvocable.contains(&invocation.key()) {
+            return Ok(None);
+        }
         if policy.is_reinvoked() {
             self.reinvocable.insert(invocation.key());
         }

@@ -75,10 +75,14 @@ impl<'a> Mutator<'a> {
         let mut has_changed = false;
         let mut deferred_error: Option<ApiError> = None;
         for (index, hook) in self.hooks.iter().enumerate() {
-            if round > 0 && self.states[index] != Reinvocation::Due {
+            let is_due = round == 0 || self.states[index] == Reinvocation::Due;
+            let has_conditions = !hook.webhook.source["matchConditions"].is_null();
+            let is_checked = is_due || (has_conditions && context.repeats_all_conditions());
+            if !is_checked {
                 continue;
             }
-            let Some(versioned) = select(context, hook, old, new.as_deref(), &[]).await? else {
+            let selected = select(context, hook, old, new.as_deref(), &[]).await?;
+            let Some(versioned) = selected.filter(|_| is_due) else {
                 continue;
             };
 

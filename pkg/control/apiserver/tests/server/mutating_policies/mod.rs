@@ -121,6 +121,26 @@ async fn selectors_see_the_object_before_all_policies_and_conditions_the_mutated
 }
 
 #[tokio::test]
+async fn match_conditions_are_evaluated_again_after_a_mutation() {
+    let server = TestServer::start().await;
+    let fails_once_mutated = "!has(object.metadata.labels) || object.spec.x == 1";
+    let conditions = json!([{"name": "a", "expression": fails_once_mutated}]);
+
+    for (policy, code) in [("Ignore", 201), ("Fail", 403)] {
+        let patch = json!({"matchConditions": conditions, "failurePolicy": policy});
+        let patch = merged(patch, &matching("configmaps"));
+        install(&server, "a", &[LABEL], &patch, &json!({})).await;
+
+        let path = format!("{CONFIG_MAPS}?dryRun=All");
+        let body = server.post(&path, &config_map("a")).await.assert_code(code);
+        assert!(
+            code == 201 || message(&body).ends_with("no such key: spec"),
+            "{body}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn only_a_policy_that_names_nodes_mutates_their_own_writes() {
     let server = TestServer::start().await;
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";

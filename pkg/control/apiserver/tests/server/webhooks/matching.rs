@@ -230,3 +230,58 @@ async fn match_conditions_see_the_request_and_the_authorizer() {
         assert!(code == 201 || message(&status).ends_with(expected), "{status}");
     }
 }
+
+#[tokio::test]
+async fn match_conditions_are_evaluated_again_after_a_mutation() {
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+
+    let fails_once_mutated = "!has(object.data.b) || object.spec.x == 1";
+    for (policy, later, code) in [
+        ("Fail", "/allow", 201),
+        ("Ignore", "/set/b", 201),
+        ("Fail", "/set/b", 403),
+    ] {
+        let webhooks = [
+            conditional_webhook(&mock, &[fails_once_mutated], policy),
+            mock.webhook("b", later),
+        ];
+        configure(&server, MUTATING, &webhooks).await;
+
+        try_create_config_map(&server).await.assert_code(code);
+        assert_eq!(mock.paths(), ["/allow", later]);
+    }
+}
+
+#[tokio::test]
+async fn match_conditions_do_not_fail_on_an_injected_container() {
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    create(
+        &server,
+        &format!("{DEFAULT}/limitranges"),
+        json!({
+            "metadata": {"name": "a"},
+            "spec": {"limits": [{"type": "Container", "default": {"memory": "1Gi"}}]},
+        }),
+    )
+    .await;
+
+    let has_limits = "object.spec.containers.all(c, c.resources.limits.memory != '')";
+    let for_pods = json!({"rules": rules("", "v1", "pods")});
+    let webhooks = [
+        merged(conditional_webhook(&mock, &[has_limits], "Fail"), &for_pods),
+        merged(mock.webhook("b", "/reply"), &for_pods),
+    ];
+    configure(&server, MUTATING, &webhooks).await;
+    let sidecar = json!({"name": "b", "image": "b"});
+    mock.reply_with_patch(&json!([{"op": "add", "path": "/spec/containers/-", "value": sidecar}]));
+
+    let pod = json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    let created = create(&server, &format!("{DEFAULT}/pods?dryRun=All"), pod).await;
+    assert_eq!(
+        created["spec"]["containers"][1]["resources"]["limits"]["memory"],
+        "1Gi"
+    );
+    assert_eq!(mock.paths(), ["/allow", "/reply"]);
+}
