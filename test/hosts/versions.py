@@ -20,6 +20,11 @@ BROKEN_MARK = "does-not-start"
 FAILING_START = f"""[Service]
 ExecStartPre=/bin/sh -c '! tail -c 100 /usr/local/bin/svcnet | grep -aq {BROKEN_MARK}'
 """
+# Keeps a restarted kubelet waiting while its Node still has the previous status.
+LATE_KUBELET = """[Service]
+ExecStart=
+ExecStart=/bin/sh -c 'sleep 10 && exec {command}'
+"""
 
 
 def variant(host: Host, program: Path, mark: str) -> str:

@@ -91,14 +91,19 @@ class Story:
         self.box.run("kubectl get configmap acknowledged")
 
     def upgrade_to_broken_binary(self) -> None:
-        drop_in = "/run/systemd/system/svcnet-server.service.d"
-        self.box.write(f"{DOWNLOADS}/failing.conf", versions.FAILING_START)
-        self.box.run(f"install -D {DOWNLOADS}/failing.conf {drop_in}/failing.conf && systemctl daemon-reload")
+        command = self.box.run("systemctl cat svcnet-kubelet | sed -n 's/^ExecStart=//p'")
+        drop_ins = {
+            "/run/systemd/system/svcnet-server.service.d": versions.FAILING_START,
+            "/run/systemd/system/svcnet-kubelet.service.d": versions.LATE_KUBELET.format(command=command),
+        }
+        for folder, content in drop_ins.items():
+            self.box.write(f"{DOWNLOADS}/failing.conf", content)
+            self.box.run(f"install -D {DOWNLOADS}/failing.conf {folder}/failing.conf && systemctl daemon-reload")
         binary = versions.variant(self.box, self.world.svcnet, versions.BROKEN_MARK)
         kubelet = versions.variant(self.box, downloads.node_programs()["kubelet"], "unused")
 
         self.fail_to_upgrade(binary, versions.bundle(self.box, "unused", kubelet))
-        self.box.run(f"rm -r {drop_in} && systemctl daemon-reload")
+        self.box.run(f"rm -r {' '.join(drop_ins)} && systemctl daemon-reload")
 
     def upgrade_to_broken_runtime(self) -> None:
         binary = versions.variant(self.box, self.world.svcnet, "good")

@@ -1,16 +1,12 @@
 //! `svcnet start`, which undoes `svcnet stop`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::bail;
-use svcnet_host_kubelet::inspect::{NodeRuntime, Probe};
 
 use crate::host::record::Lock;
 use crate::host::services::{Init, State, Unit, Verb};
-use crate::host::{Environment, Host, is_packaged, print_line, require_root};
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+use crate::host::{Environment, Host, is_packaged, print_line, readiness, require_root};
 
 /// Starts this host's services, and waits for each until it is ready. Those that run are not restarted.
 pub fn start(environment: &Environment, ready_timeout: Duration) -> anyhow::Result<()> {
@@ -49,7 +45,7 @@ pub fn start(environment: &Environment, ready_timeout: Duration) -> anyhow::Resu
         if unit != main && unit != Unit::Kubelet {
             continue;
         }
-        if let Err(error) = await_ready(&host, unit, ready_timeout) {
+        if let Err(error) = readiness::wait(&host, ready_timeout, unit == Unit::Kubelet) {
             host.show_log(unit);
             return Err(error.context(format!(
                 "{unit} is not ready yet (its log is above); it keeps trying"
@@ -58,31 +54,6 @@ pub fn start(environment: &Environment, ready_timeout: Duration) -> anyhow::Resu
         print_line(format_args!("{unit} is ready"));
     }
     Ok(())
-}
-
-fn await_ready(host: &Host, unit: Unit, timeout: Duration) -> anyhow::Result<()> {
-    let deadline = Instant::now() + timeout;
-    let settings = host.settings()?;
-
-    // The Node may still have the status from before the stop.
-    if unit == Unit::Kubelet
-        && let Some(runtime) = NodeRuntime::find(settings.data_dir(), settings.run_dir())
-    {
-        while matches!(
-            runtime.probe_kubelet(PROBE_TIMEOUT),
-            Probe::Refused | Probe::TimedOut
-        ) {
-            if Instant::now() >= deadline {
-                bail!("the kubelet does not respond");
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    host.own_binary().wait(
-        deadline.saturating_duration_since(Instant::now()),
-        unit == Unit::Kubelet,
-    )
 }
 
 fn remedy(init: Init) -> &'static str {

@@ -3,6 +3,7 @@
 pub(crate) mod binary;
 pub(crate) mod disk;
 pub(crate) mod etcd;
+pub(crate) mod readiness;
 pub(crate) mod record;
 pub(crate) mod settings;
 pub(crate) mod unit_files;

@@ -17,7 +17,7 @@ use super::rollback::{roll_back, withdraw};
 use super::{InstallRequest, PreparedInstall, api_address, checkpoint, runtime};
 use crate::host::record::{self, Checkpoint, Record, SavedBinary};
 use crate::host::services::{Unit, Verb};
-use crate::host::{Host, disk, etcd, print_line, warn};
+use crate::host::{Host, disk, etcd, print_line, readiness, warn};
 use crate::remove::{OWN_DIRECTORIES, is_runtime_tree, remove_own, shared_directories};
 use crate::test_pod::{self, Route, TestError};
 
@@ -343,7 +343,7 @@ async fn await_ready(host: &Host, unit: Unit, data_dir: &Path, timeout: Duration
     if unit == Unit::Etcd {
         etcd::wait_until_healthy(data_dir, timeout).await?;
     } else {
-        host.own_binary().wait(timeout, unit == Unit::Kubelet)?;
+        readiness::wait(host, timeout, unit == Unit::Kubelet)?;
     }
 
     if unit == Unit::Server

@@ -13,7 +13,7 @@ use super::plan::{FileOperation, Plan};
 use crate::host::disk::{self, DesiredFile};
 use crate::host::record::{Checkpoint, SavedBinary, SavedFile, boot_id};
 use crate::host::services::{Unit, Verb};
-use crate::host::{Host, unit_files};
+use crate::host::{Host, readiness, unit_files};
 
 /// After this time, a rollback would probably undo changes that the user has made since.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -177,5 +177,5 @@ pub(super) fn restart_services(host: &Host, checkpoint: &Checkpoint) -> anyhow::
         host.init.control(Verb::Restart, unit)?;
     }
 
-    own.wait(DEFAULT_READY_TIMEOUT, checkpoint.was_kubelet_ready)
+    readiness::wait(host, DEFAULT_READY_TIMEOUT, checkpoint.was_kubelet_ready)
 }
