@@ -132,10 +132,11 @@ impl<'a> Context<'a> {
     }
 
     /// Whether the second round also evaluates the match conditions of the webhooks and policies that it does
-    /// not reinvoke. Kubernetes does, and their errors count. Pods are excepted: an injected container does not
-    /// have its token mount and default limits yet, which a condition may rely on.
+    /// not reinvoke. Kubernetes does, and their errors count. The exceptions are the kinds that built-in
+    /// admission has yet to complete: a condition may rely on the token mount and default limits of an injected
+    /// container, or on the default class.
     pub(super) fn repeats_all_conditions(&self) -> bool {
-        !self.write.kind.is_pod()
+        !self.write.kind.is_pod() && self.write.kind.class.is_none()
     }
 
     /// Whether an object must be converted to `version`. Objects of subresources, such as a Scale, are the

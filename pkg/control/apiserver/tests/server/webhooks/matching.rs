@@ -285,3 +285,31 @@ async fn match_conditions_do_not_fail_on_an_injected_container() {
     );
     assert_eq!(mock.paths(), ["/allow", "/reply"]);
 }
+
+#[tokio::test]
+async fn match_conditions_do_not_fail_on_a_removed_class() {
+    let server = TestServer::start().await;
+    let mock = Mock::start().await;
+    let is_default = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+    let class = json!({"metadata": {"name": "a", "annotations": is_default}, "provisioner": "a"});
+    create(&server, "/apis/storage.k8s.io/v1/storageclasses", class).await;
+
+    let is_fast = "object.spec.storageClassName == 'fast'";
+    let for_claims = json!({"rules": rules("", "v1", "persistentvolumeclaims")});
+    let webhooks = [
+        merged(conditional_webhook(&mock, &[is_fast], "Fail"), &for_claims),
+        merged(mock.webhook("b", "/reply"), &for_claims),
+    ];
+    configure(&server, MUTATING, &webhooks).await;
+    mock.reply_with_patch(&json!([{"op": "remove", "path": "/spec/storageClassName"}]));
+
+    let spec = json!({
+        "storageClassName": "fast",
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Gi"}},
+    });
+    let claim = json!({"metadata": {"name": "a"}, "spec": spec});
+    let path = format!("{DEFAULT}/persistentvolumeclaims?dryRun=All");
+    let created = create(&server, &path, claim).await;
+    assert_eq!(created["spec"]["storageClassName"], "a");
+}
