@@ -115,7 +115,10 @@ class Cluster:
             metadata = {"name": name, "namespace": "default"}
             objects.append({"kind": "ConfigMap", "metadata": metadata, "data": {"edition": str(edition)}})
 
+        is_lost = self.has_etcd and self.manifest and not any(server.manifest.exists() for server in self.servers)
         self.manifest = "".join(f"---\n{json.dumps({'apiVersion': 'v1', **item})}\n" for item in objects)
+        if is_lost:
+            self.add_lost_manifest(page)
         for server in self.servers:
             self.copy_manifest(server)
 
@@ -125,6 +128,19 @@ class Cluster:
 
         self.pages[page] = eventually(f"edition {edition} of the manifest is applied", page_uid)
         self.edition = edition
+
+    def add_lost_manifest(self, page: str) -> None:
+        """Every server has lost the file, but the cluster has its record. A new version must wait for an edit."""
+        for server in self.servers:
+            self.copy_manifest(server)
+
+        def is_held_back(server: Server) -> bool:
+            lines = server.host.attempt("svcnet status").stdout.splitlines()
+            return any(f"{server.node}: " in line and "an edit applies this version" in line for line in lines)
+
+        wait_until("each server holds back the new manifest", lambda: all(map(is_held_back, self.servers)), interval=2)
+        assert page not in self.config_maps(), f"{page} was applied without an edit"
+        self.manifest += "# Edited, as the warning asks.\n"
 
     def copy_manifest(self, server: Server) -> None:
         draft = server.manifest.with_name(".draft.yaml")
