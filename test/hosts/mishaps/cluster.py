@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -18,6 +19,8 @@ from mishaps.server import Server
 from mishaps.website import Website
 
 API_ADDRESS = "192.168.1.10"
+# Long enough for the first retries of a file that was not applied.
+MANIFEST_RETRY_SECONDS = 5
 SNAPSHOT_FLAGS = "--snapshot-schedule '@every 10s' --snapshot-retention 2"
 
 
@@ -138,8 +141,14 @@ class Cluster:
             lines = server.host.attempt("svcnet status").stdout.splitlines()
             return any(f"{server.node}: " in line and "an edit applies this version" in line for line in lines)
 
-        wait_until("each server holds back the new manifest", lambda: all(map(is_held_back, self.servers)), interval=2)
-        assert page not in self.config_maps(), f"{page} was applied without an edit"
+        def all_hold_back() -> bool:
+            assert page not in self.config_maps(), f"{page} was applied without an edit"
+            return all(map(is_held_back, self.servers))
+
+        wait_until("each server holds back the new manifest", all_hold_back, interval=2)
+        # A server's folder counts as current after the first refusal, so a retry might apply the file.
+        time.sleep(MANIFEST_RETRY_SECONDS)
+        wait_until("each server still holds back the new manifest", all_hold_back, interval=2)
         self.manifest += "# Edited, as the warning asks.\n"
 
     def copy_manifest(self, server: Server) -> None:

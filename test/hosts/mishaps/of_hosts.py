@@ -212,6 +212,7 @@ class Restore(FromCopy):
 
     KIND = "restore"
     VARIANTS: ClassVar = {"host": 0.2, "data": 1, "volumes": 1, "snapshot": 2}
+    has_saved_manifest = False
 
     @classmethod
     def has_cause(cls, variant: str, cluster: Cluster) -> bool:
@@ -232,6 +233,7 @@ class Restore(FromCopy):
         if self.has_copy():
             return
         self.moment = self.cluster.now()
+        self.has_saved_manifest = self.server.manifest.exists()
         save = "store snapshot" if self.variant == "snapshot" else "backup --volumes"
         self.server.run(f"svcnet {save} {self.file()}")
         self.server.snapshots.user_files.add(self.server.snapshots.path / self.file().name)
@@ -273,6 +275,7 @@ class Restore(FromCopy):
             self.rejoin()
         self.server.start()
         if must_rejoin:
+            assert self.server.manifest.exists() or not self.has_saved_manifest, "the backup's manifest is missing"
             self.catch_up()
 
 
