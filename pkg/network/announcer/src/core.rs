@@ -6,7 +6,7 @@ mod frames;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 
@@ -24,6 +24,9 @@ use crate::standby::Standby;
 
 /// The maximum number of operations in one step, so that heartbeats and replies are not delayed.
 const OPERATIONS_PER_STEP: usize = 256;
+/// How long a node that returns from a partition waits for its other peers before it announces an address. A
+/// heartbeat may wait for the next ARP request, which Linux sends after a second.
+const LATE_PEER_WAIT: Duration = Duration::from_millis(1500);
 
 #[derive(Debug)]
 pub(crate) struct Core {
@@ -47,6 +50,8 @@ pub(crate) struct Core {
     seen_changes: u64,
     /// The membership's arrival counter at the last step.
     seen_arrivals: u64,
+    /// The last step in which this node had a stable majority.
+    had_majority_at: Option<Instant>,
     is_stale: bool,
 }
 
@@ -77,6 +82,7 @@ impl Core {
             review_at: None,
             seen_changes: 0,
             seen_arrivals: 0,
+            had_majority_at: None,
             is_stale: true,
         }
     }
@@ -246,12 +252,8 @@ impl Core {
             is_changed = true;
         }
 
-        if self.seen_arrivals != self.membership.arrivals() {
-            // The peer may have announced the address while it received no heartbeats from this node. Do this
-            // after the election, so that the loser of a conflict does not attract clients again.
-            self.announced.announce_again(now);
-            self.seen_arrivals = self.membership.arrivals();
-        }
+        // After the election, so that the loser of a conflict does not attract clients again.
+        self.handle_arrivals(now);
 
         operations.extend(self.announced.operations(now, OPERATIONS_PER_STEP));
         // A node that answers on a network without clients does no harm.
@@ -281,6 +283,27 @@ impl Core {
             is_changed,
             operations,
         }
+    }
+
+    /// Announces the addresses again if a peer has come up, because it may have announced them meanwhile.
+    fn handle_arrivals(&mut self, now: Instant) {
+        let has_majority = self.ownership.has_stable_majority(now);
+        if has_majority {
+            self.had_majority_at = Some(now);
+        }
+        if self.seen_arrivals == self.membership.arrivals() {
+            return;
+        }
+        self.seen_arrivals = self.membership.arrivals();
+
+        // Peers return one by one when a partition heals, and a later one may be the real holder.
+        let is_early = !has_majority
+            && self
+                .had_majority_at
+                .is_some_and(|time| self.membership.awaits_peer_since(time));
+        self.announced
+            .delay_announcements(is_early.then(|| now + LATE_PEER_WAIT));
+        self.announced.announce_again(now);
     }
 
     /// Updates this node's candidacies, and claims or releases addresses according to the elections.

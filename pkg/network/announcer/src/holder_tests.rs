@@ -69,6 +69,61 @@ fn after_a_long_partition_the_node_that_clients_use_keeps_an_address() {
 }
 
 #[test]
+fn a_node_that_returns_from_a_partition_waits_for_the_heartbeats_of_a_late_holder() {
+    for (nodes, outage, delay) in [
+        (3, 10_000, 400),
+        (3, 4000, 1000),
+        (5, 25_000, 400),
+        (5, 10_000, 1000),
+    ] {
+        let all = addresses(24);
+        let mut segment = cluster(nodes, &all);
+
+        segment.cut(0, false);
+        segment.run_with_client(outage);
+        let during = cached(&segment);
+
+        segment.heal(0);
+        segment.unresolved = Some((1, 0));
+        segment.log.clear();
+        segment.run(Duration::from_millis(delay));
+        segment.unresolved = None;
+        segment.run_with_client(5000);
+
+        let redirection = segment
+            .log
+            .iter()
+            .find(|entry| entry.host == 0 && matches!(entry.operation, Operation::Announce(_)));
+        assert!(
+            redirection.is_none(),
+            "{nodes} nodes, {outage} ms: {redirection:?}"
+        );
+        assert_eq!(segment.all_owners(&all), during);
+    }
+}
+
+#[test]
+fn a_dead_node_does_not_keep_clients_from_a_returning_holder() {
+    // Whether the node has died before the partition or with it, and how long clients may have to wait.
+    for (dead_for, wait) in [(6000, 300), (0, 2000)] {
+        let all = addresses(24);
+        let mut segment = cluster(5, &all);
+
+        segment.kill(4);
+        segment.run_with_client(dead_for);
+        segment.cut(0, false);
+        segment.run_with_client(1500);
+        assert!(!cached(&segment).contains(&0));
+
+        segment.heal(0);
+        segment.run_with_client(wait);
+        let owners = segment.all_owners(&all);
+        assert!(owners.contains(&0));
+        assert_eq!(cached(&segment), owners, "dead for {dead_for} ms");
+    }
+}
+
+#[test]
 fn without_clients_the_majority_keeps_an_address_after_a_partition() {
     let all = addresses(12);
     let mut segment = Segment::new(3, &all);

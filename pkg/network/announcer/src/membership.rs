@@ -146,6 +146,16 @@ impl Membership {
         self.alive_count() < self.peer_count()
     }
 
+    /// Whether the current holdings of a peer are unknown, although it was still up at about this time.
+    pub(crate) fn awaits_peer_since(&self, time: Instant) -> bool {
+        self.peers
+            .values()
+            .filter(|peer| !peer.alive || peer.is_returning)
+            .filter_map(|peer| peer.state.as_ref())
+            // The peers behind one partition expire one after another.
+            .any(|state| self.expiry(state) + self.timing.timeout >= time)
+    }
+
     pub(crate) fn alive(&self) -> impl Iterator<Item = &str> {
         self.peers
             .iter()

@@ -95,6 +95,12 @@ impl OwnershipTable {
         }
     }
 
+    /// Whether this node has had a majority for so long that it has not just returned from a partition.
+    pub(crate) fn has_stable_majority(&self, now: Instant) -> bool {
+        self.majority_since
+            .is_some_and(|since| now >= since + EVIDENCE_DELAY)
+    }
+
     /// Records that this node has won the address because its holder fell silent.
     pub(crate) fn take_over(&mut self, address: IpAddr) {
         if !self.contains(address) {

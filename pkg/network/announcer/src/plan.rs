@@ -104,6 +104,8 @@ pub(crate) struct AnnouncedAddresses {
     has_majority: bool,
     /// No claim completes before this time.
     not_before: Option<Instant>,
+    /// No announcement is sent before this time.
+    quiet_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -165,6 +167,7 @@ impl AnnouncedAddresses {
             urgent: Vec::new(),
             has_majority: false,
             not_before: None,
+            quiet_until: None,
         }
     }
 
@@ -193,6 +196,10 @@ impl AnnouncedAddresses {
 
     pub(crate) fn delay_claims(&mut self, until: Option<Instant>) {
         self.not_before = until;
+    }
+
+    pub(crate) fn delay_announcements(&mut self, until: Option<Instant>) {
+        self.quiet_until = until;
     }
 
     /// Whether this node answers for the address on the link.
@@ -376,6 +383,7 @@ impl AnnouncedAddresses {
                 Some(now + PROBE_WAIT)
             }
 
+            ClaimState::Owned { .. } if self.quiet_until.is_some_and(|at| now < at) => self.quiet_until,
             ClaimState::Owned { remaining } => {
                 *remaining = remaining.saturating_sub(1);
                 operations.push(Operation::Announce(slot));
