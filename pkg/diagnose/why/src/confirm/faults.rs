@@ -131,7 +131,7 @@ pub(super) fn port_closed(endpoint: &Endpoint, connection: &ConnectionPath, open
     let reason = reason!(
         PortClosed,
         {endpoint: endpoint.at, port, protocol, open},
-        "no process in the pod {endpoint} listens on port {port}/{protocol}; its open ports: {}",
+        "no process in the pod {endpoint} listens on port {port}/{protocol}; its open {protocol} ports: {}",
         list(open)
     );
 
