@@ -157,8 +157,9 @@ impl AutoDeploy {
             .await?;
         self.files.sync(&mut cluster, server, age).await;
 
-        // From here on, the records keep the old versions from being applied.
-        if age != Age::Current && self.files.are_recorded() {
+        // From here on, the records keep the old versions from being applied. An absent file is the
+        // exception: until its record is retired, any version of it would count as an edit.
+        if age != Age::Current && self.files.are_recorded() && !self.absences.is_waiting() {
             self.generation.advance(&cluster, server).await?;
         }
         Ok(())

@@ -140,7 +140,7 @@ impl Problem {
                  delete it with its contents, run `kubectl delete KIND NAME`"
             }
             Self::SupersededBy(None) => {
-                "replace the file with its latest version, or remove it; an edit applies this version"
+                "replace or remove the file if it is outdated; otherwise an edit applies this version"
             }
             Self::SupersededBy(Some(_)) => {
                 "give all servers the same file, or keep it on one; an edit applies this version"

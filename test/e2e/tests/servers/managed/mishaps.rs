@@ -81,6 +81,19 @@ fn a_rolled_back_server_reports_its_crash_and_reverts_no_manifest() {
         manifests::write(&third, "app.json", &[release("1")]);
         third.start(&[]);
         await_release(&first, "1");
+
+        // A reinstalled server gets its files one by one, and the second is outdated.
+        manifests::write(&first, "app.json", &[release("1")]);
+        first.await_log("objects=1");
+        third.stop();
+        fs::remove_dir_all(third.path("data/manifests")).unwrap();
+        fs::remove_file(third.path("data/manifests.generation")).unwrap();
+        third.start(&[]);
+        manifests::write(&third, "other.json", &[config_map("other")]);
+        third.await_log("objects=1");
+        manifests::write(&third, "app.json", &[release("2")]);
+        third.await_log("app.json: not applied");
+        await_release(&first, "1");
     });
 }
 
