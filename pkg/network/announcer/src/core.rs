@@ -50,7 +50,7 @@ pub(crate) struct Core {
     seen_changes: u64,
     /// The membership's arrival counter at the last step.
     seen_arrivals: u64,
-    /// The last step in which this node had a stable majority.
+    /// The last step in which this node had a stable majority, and did not wait for late peers.
     had_majority_at: Option<Instant>,
     is_stale: bool,
 }
@@ -288,22 +288,29 @@ impl Core {
     /// Announces the addresses again if a peer has come up, because it may have announced them meanwhile.
     fn handle_arrivals(&mut self, now: Instant) {
         let has_majority = self.ownership.has_stable_majority(now);
-        if has_majority {
+        let wait = self.announced.quiet_until();
+        if has_majority && wait.is_none() {
             self.had_majority_at = Some(now);
         }
-        if self.seen_arrivals == self.membership.arrivals() {
-            return;
-        }
-        self.seen_arrivals = self.membership.arrivals();
 
-        // Peers return one by one when a partition heals, and a later one may be the real holder.
-        let is_early = !has_majority
-            && self
-                .had_majority_at
-                .is_some_and(|time| self.membership.awaits_peer_since(time));
-        self.announced
-            .delay_announcements(is_early.then(|| now + LATE_PEER_WAIT));
-        self.announced.announce_again(now);
+        let has_arrival = self.seen_arrivals != self.membership.arrivals();
+        self.seen_arrivals = self.membership.arrivals();
+        if has_arrival {
+            self.announced.announce_again(now);
+        }
+
+        // Peers return one by one when a partition heals, and a later one may be the real holder. The wait is
+        // never extended, so that a flapping peer cannot suppress all announcements.
+        let awaits_peer = || {
+            self.had_majority_at
+                .is_some_and(|time| self.membership.awaits_peer_since(time))
+        };
+        let wait = match wait {
+            None if has_arrival && !has_majority && awaits_peer() => Some(now + LATE_PEER_WAIT),
+            Some(until) if now >= until || (has_arrival && !awaits_peer()) => None,
+            unchanged => unchanged,
+        };
+        self.announced.delay_announcements(wait);
     }
 
     /// Updates this node's candidacies, and claims or releases addresses according to the elections.

@@ -70,12 +70,14 @@ fn after_a_long_partition_the_node_that_clients_use_keeps_an_address() {
 
 #[test]
 fn a_node_that_returns_from_a_partition_waits_for_the_heartbeats_of_a_late_holder() {
-    for (nodes, outage, delay) in [
-        (3, 10_000, 400),
-        (3, 4000, 1000),
-        (5, 25_000, 400),
-        (5, 10_000, 1000),
-    ] {
+    // The pauses in milliseconds after which the late peers are heard, one by one.
+    let cases: [(usize, u64, &[u64]); 4] = [
+        (3, 10_000, &[400]),
+        (3, 4000, &[1000]),
+        (5, 25_000, &[400]),
+        (5, 10_000, &[1150, 200]),
+    ];
+    for (nodes, outage, pauses) in cases {
         let all = addresses(24);
         let mut segment = cluster(nodes, &all);
 
@@ -84,10 +86,12 @@ fn a_node_that_returns_from_a_partition_waits_for_the_heartbeats_of_a_late_holde
         let during = cached(&segment);
 
         segment.heal(0);
-        segment.unresolved = Some((1, 0));
+        segment.unresolved = (1..=pauses.len()).map(|peer| (peer, 0)).collect();
         segment.log.clear();
-        segment.run(Duration::from_millis(delay));
-        segment.unresolved = None;
+        for pause in pauses {
+            segment.run(Duration::from_millis(*pause));
+            segment.unresolved.pop_first();
+        }
         segment.run_with_client(5000);
 
         let redirection = segment
@@ -121,6 +125,30 @@ fn a_dead_node_does_not_keep_clients_from_a_returning_holder() {
         assert!(owners.contains(&0));
         assert_eq!(cached(&segment), owners, "dead for {dead_for} ms");
     }
+}
+
+#[test]
+fn a_flapping_peer_does_not_suppress_announcements() {
+    let all = addresses(12);
+    let mut segment = cluster(3, &all);
+
+    segment.kill(2);
+    segment.unresolved.insert((1, 0));
+    segment.run(Duration::from_secs(10));
+
+    for _ in 0..5 {
+        segment.unresolved.clear();
+        segment.run(Duration::from_millis(200));
+        segment.unresolved.insert((1, 0));
+        segment.run(Duration::from_millis(1000));
+    }
+
+    // The peer flaps from the 16th second.
+    let mut later = segment
+        .log
+        .iter()
+        .filter(|entry| entry.at > Duration::from_secs(17));
+    assert!(later.any(|entry| entry.host == 0 && matches!(entry.operation, Operation::Announce(_))));
 }
 
 #[test]

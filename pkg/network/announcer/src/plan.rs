@@ -198,6 +198,10 @@ impl AnnouncedAddresses {
         self.not_before = until;
     }
 
+    pub(crate) fn quiet_until(&self) -> Option<Instant> {
+        self.quiet_until
+    }
+
     pub(crate) fn delay_announcements(&mut self, until: Option<Instant>) {
         self.quiet_until = until;
     }

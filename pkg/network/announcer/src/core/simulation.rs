@@ -43,8 +43,8 @@ pub(super) struct Segment {
     sent: u64,
     /// The address of a host outside the cluster.
     pub(super) foreign: Option<IpAddr>,
-    /// A sender and a receiver between which only heartbeats are lost, as while ARP has no answer yet.
-    pub(super) unresolved: Option<(usize, usize)>,
+    /// The senders and receivers between which only heartbeats are lost, as while ARP has no answer yet.
+    pub(super) unresolved: BTreeSet<(usize, usize)>,
     /// The health of the nodes, in the order of the API.
     pub(super) health: BTreeMap<Box<str>, NodeHealth>,
     pub(super) log: Vec<LogEntry>,
@@ -146,7 +146,7 @@ impl Segment {
             in_flight: BTreeMap::new(),
             sent: 0,
             foreign: None,
-            unresolved: None,
+            unresolved: BTreeSet::new(),
             health: BTreeMap::new(),
             log: Vec::new(),
         };
@@ -373,7 +373,7 @@ impl Segment {
     }
 
     fn send_message(&mut self, from: usize, to: usize, mut message: Message) {
-        if self.unresolved == Some((from, to)) {
+        if self.unresolved.contains(&(from, to)) {
             return;
         }
         if self.hosts[from].is_legacy || self.hosts[to].is_legacy {
