@@ -505,7 +505,7 @@ fn ports_that_no_container_declares_are_named() {
         text.ends_with(
             "\nreaches web1 on n2 (one of 2)\n\
              but not web2 on n3: no process in the pod web2 on n3 listens on port 8080/tcp; its open \
-             ports: 80\n\
+             tcp ports: 80\n\
              hint: set the Service's targetPort to 80, or make the process listen on 8080\n"
         ),
         "{text}"
