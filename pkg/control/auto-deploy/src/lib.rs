@@ -61,6 +61,8 @@ pub struct AutoDeploy {
     transients: TransientFilter,
     /// Whether a file has changed since the generation advanced.
     has_changed: bool,
+    /// Whether the generation advances as soon as no absent file is awaited.
+    is_advance_deferred: bool,
     has_embedded_store: bool,
 }
 
@@ -76,6 +78,7 @@ impl AutoDeploy {
             generation: Generation::read(&context.data_dir),
             transients: TransientFilter::default(),
             has_changed: false,
+            is_advance_deferred: false,
             has_embedded_store: false,
         }
     }
@@ -115,7 +118,9 @@ impl AutoDeploy {
                 backoff.reset();
             }
 
-            let has_work = self.files.has_work() || !self.absences.overdue(scanned_at).is_empty();
+            let has_work = self.files.has_work()
+                || !self.absences.overdue(scanned_at).is_empty()
+                || (self.is_advance_deferred && !self.absences.is_waiting());
             if has_work && let Err(error) = self.sync(scanned_at).await {
                 self.files.fail(&error);
             }
@@ -159,8 +164,10 @@ impl AutoDeploy {
 
         // From here on, the records keep the old versions from being applied. An absent file is the
         // exception: until its record is retired, any version of it would count as an edit.
-        if age != Age::Current && self.files.are_recorded() && !self.absences.is_waiting() {
+        self.is_advance_deferred = age != Age::Current && self.files.are_recorded();
+        if self.is_advance_deferred && !self.absences.is_waiting() {
             self.generation.advance(&cluster, server).await?;
+            self.is_advance_deferred = false;
         }
         Ok(())
     }

@@ -89,8 +89,11 @@ fn a_rolled_back_server_reports_its_crash_and_reverts_no_manifest() {
         fs::remove_dir_all(third.path("data/manifests")).unwrap();
         fs::remove_file(third.path("data/manifests.generation")).unwrap();
         third.start(&[]);
-        manifests::write(&third, "other.json", &[config_map("other")]);
-        third.await_log("objects=1");
+        // The first version is held back if the server finds it at its start.
+        manifests::write(&third, "other.json", &[config_map("a")]);
+        third.await_log("other.json");
+        manifests::write(&third, "other.json", &[config_map("a"), config_map("b")]);
+        third.await_log("objects=2");
         manifests::write(&third, "app.json", &[release("2")]);
         third.await_log("app.json: not applied");
         await_release(&first, "1");
