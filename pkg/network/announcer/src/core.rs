@@ -301,9 +301,10 @@ impl Core {
 
         // Peers return one by one when a partition heals, and a later one may be the real holder. The wait is
         // never extended, so that a flapping peer cannot suppress all announcements.
-        let awaits_peer = || {
-            self.had_majority_at
-                .is_some_and(|time| self.membership.awaits_peer_since(time))
+        let awaits_peer = || match self.had_majority_at {
+            Some(time) => self.membership.awaits_peer_since(time),
+            // This node may have started during the partition.
+            None => !self.membership.is_settling() && self.membership.has_dead_peers(),
         };
         let wait = match wait {
             None if has_arrival && !has_majority && awaits_peer() => Some(now + LATE_PEER_WAIT),

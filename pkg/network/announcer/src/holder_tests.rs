@@ -107,6 +107,27 @@ fn a_node_that_returns_from_a_partition_waits_for_the_heartbeats_of_a_late_holde
 }
 
 #[test]
+fn a_node_that_has_started_during_a_partition_waits_for_a_late_holder() {
+    let all = addresses(24);
+    let mut segment = cluster(3, &all);
+
+    segment.cut(0, false);
+    segment.run_with_client(2000);
+    segment.restart(0, &all);
+    segment.run_with_client(10_000);
+
+    segment.heal(0);
+    segment.unresolved.insert((1, 0));
+    segment.log.clear();
+    segment.run(Duration::from_secs(1));
+    segment.unresolved.clear();
+    segment.run_with_client(5000);
+
+    let mut own = segment.log.iter().filter(|entry| entry.host == 0);
+    assert!(!own.any(|entry| matches!(entry.operation, Operation::Announce(_))));
+}
+
+#[test]
 fn a_dead_node_does_not_keep_clients_from_a_returning_holder() {
     // Whether the node has died before the partition or with it, and how long clients may have to wait.
     for (dead_for, wait) in [(6000, 300), (0, 2000)] {
