@@ -144,7 +144,7 @@ reuse() {
 }
 
 # The same as rust-version in Cargo.toml.
-rust_min=1.93
+rust_min=1.100
 
 # An older cargo fails on this workspace's configuration before it compares versions.
 check_rust() {

@@ -106,7 +106,7 @@ def oldest_rust() -> str:
 
 
 def version_key(text: str) -> list[int]:
-    """The major and minor version in a text such as "rustc 1.93.1"."""
+    """The major and minor version in a text such as "rustc 1.100.1"."""
     return [int(number) for number in re.findall(r"\d+", text)[:2]]
 
 

@@ -27,7 +27,7 @@ env:
   CARGO_INCREMENTAL: "0"
   CARGO_PROFILE_DEV_DEBUG: "0"
   # A fixed toolchain: a new lint must not fail an unrelated change.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
 
 jobs:
   gate:
@@ -137,7 +137,7 @@ jobs:
           - { arch: arm64, runner: ubuntu-24.04-arm }
     # The static binary contains the C library of this image, which is the one that the tests use.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v4
       - name: Install tools

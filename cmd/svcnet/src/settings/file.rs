@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use svcnet_check::settings;
+use svcnet_text::yaml;
 
 use crate::k3s;
 
@@ -98,7 +99,8 @@ impl File {
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let file_name = path.display();
-        let document: Option<BTreeMap<String, Value>> = serde_saphyr::from_str(text).map_err(|error| {
+        let parsed = serde_saphyr::from_str_with_options(&yaml::normalize(text), yaml::options());
+        let document: Option<BTreeMap<String, Value>> = parsed.map_err(|error| {
             let mut lines = vec![format!("{file_name}: {}", yaml_error(&error))];
             if let Some(hint) = svcnet_text::unusual_space_hint(text) {
                 lines.push(format!("{file_name}: {hint}"));

@@ -198,3 +198,9 @@ fn settings_of_k3s_get_their_equivalent() {
         "{text}"
     );
 }
+
+#[test]
+fn a_long_hexadecimal_token_keeps_its_spelling() {
+    let file = parse_file("token: 0x0123456789abcdef0123456789abcdef\n").unwrap();
+    assert_eq!(file.values["token"], "0x0123456789abcdef0123456789abcdef");
+}

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use svcnet_check::settings::Property;
+use svcnet_text::yaml;
 
 /// The configuration file.
 #[derive(Default, Deserialize)]
@@ -120,7 +121,8 @@ fn read_yaml(path: &Path) -> anyhow::Result<Value> {
     };
 
     // The parser's excerpt could show a password.
-    let parsed: Result<Option<Value>, _> = serde_saphyr::from_str(&text);
+    let parsed: Result<Option<Value>, _> =
+        serde_saphyr::from_str_with_options(&yaml::normalize(&text), yaml::options());
     match parsed {
         Ok(value) => Ok(value.unwrap_or_default()),
         Err(error) => bail!(

@@ -9,6 +9,7 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use svcnet_files::{PRIVATE, READABLE};
+use svcnet_text::yaml;
 
 const DIRECTORY: &str = "kubelet";
 const CONFIGURATION: &str = "config.json";
@@ -191,7 +192,8 @@ pub(crate) fn read_fields(path: &Path) -> anyhow::Result<Value> {
         return Ok(json!({}));
     };
 
-    let problem = match serde_saphyr::from_str::<Option<Value>>(&text) {
+    let normalized = yaml::normalize(&text);
+    let problem = match serde_saphyr::from_str_with_options::<Option<Value>>(&normalized, yaml::options()) {
         Ok(None | Some(Value::Null)) => return Ok(json!({})),
         Ok(Some(fields @ Value::Object(_))) => return Ok(fields),
         Ok(Some(_)) => "must contain fields of a KubeletConfiguration, as in `maxPods: 200`".to_string(),

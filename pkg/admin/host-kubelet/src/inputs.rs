@@ -57,7 +57,7 @@ impl Sources {
             }
         };
 
-        let digest = |value: Value| format!("{:x}", Sha256::digest(value.to_string()));
+        let digest = |value: Value| hex::encode(Sha256::digest(value.to_string()));
         Ok(values
             .into_iter()
             .map(|(name, value)| (name.to_string(), digest(value)))

@@ -77,7 +77,7 @@ fn digest(blob: &[u8]) -> String {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 fn pack(files: &[(String, &[u8])], mode: u32) -> io::Result<Vec<u8>> {

@@ -7,8 +7,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{IngressClass, ServiceCIDR};
 use kube::Api;
 use kube::api::ListParams;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use svcnet_api::read::{endpoint_slice, node, service};
 use svcnet_api::types::{CidrList, PodCidr};
@@ -54,7 +54,13 @@ pub(crate) struct NodeNetworks {
 pub(crate) struct Kubeadm {
     /// The `HOST:PORT` of the load balancer in front of the API servers.
     pub(crate) control_plane_endpoint: String,
+    #[serde(deserialize_with = "networking_or_default")]
     pub(crate) networking: Networking,
+}
+
+/// A section without fields is null, which kubeadm reads as empty.
+fn networking_or_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Networking, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -170,7 +176,10 @@ fn service_networks(cidr: &ServiceCIDR) -> Option<CidrList> {
 
 fn cluster_configuration(map: &ConfigMap) -> Option<Kubeadm> {
     let text = map.data.as_ref()?.get("ClusterConfiguration")?;
-    serde_saphyr::from_str(text).ok()
+    // kubeadm ignores a tag on a key, and reads a null document as empty.
+    let options = serde_saphyr::options! { reject_tagged_field_names: false };
+    let kubeadm: Option<Kubeadm> = serde_saphyr::from_str_with_options(text, options).ok()?;
+    Some(kubeadm.unwrap_or_default())
 }
 
 fn endpoints(slice: &EndpointSlice) -> Vec<SocketAddr> {
@@ -253,5 +262,13 @@ networking:
             SocketAddr::from(([10, 0, 0, 2], 6443)),
         ];
         assert_eq!(endpoints(&slice.unwrap()), expected);
+    }
+
+    #[test]
+    fn null_in_the_configuration_of_kubeadm_counts_as_empty() {
+        for text in ["---\n", "networking:\n", "!a networking: null\n"] {
+            let map = serde_json::from_value(json!({"data": {"ClusterConfiguration": text}})).unwrap();
+            assert_eq!(cluster_configuration(&map), Some(Kubeadm::default()), "{text:?}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, Read};
 
+use digest_io::IoWrapper;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -24,7 +25,7 @@ impl Checksum {
     }
 
     pub(crate) fn finish(hasher: Sha256) -> Self {
-        Self(format!("{:x}", hasher.finalize()))
+        Self(hex::encode(hasher.finalize()))
     }
 
     /// Finds the checksum of the file `name` in a checksum file. Kubernetes publishes a bare hash, containerd
@@ -72,9 +73,9 @@ impl fmt::Display for Checksum {
 
 impl Fingerprint {
     pub(crate) fn read(mut content: impl Read) -> io::Result<Self> {
-        let mut hasher = Sha256::new();
+        let mut hasher = IoWrapper(Sha256::new());
         let size = io::copy(&mut content, &mut hasher)?;
-        let sha256 = Checksum::finish(hasher);
+        let sha256 = Checksum::finish(hasher.0);
         Ok(Self { sha256, size })
     }
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
+use digest_io::IoWrapper;
 use sha2::{Digest as _, Sha256};
 
 use crate::checksum::{Checksum, Fingerprint};
@@ -46,8 +47,10 @@ impl Sink {
             .map_err(|error| write_error(path, &error))?;
 
         let mut sink = Self::new(file, path, size_max);
-        sink.size = io::copy(&mut sink.file, &mut sink.hasher)
+        let mut hasher = IoWrapper(Sha256::new());
+        sink.size = io::copy(&mut sink.file, &mut hasher)
             .with_context(|| format!("cannot read {}", path.display()))?;
+        sink.hasher = hasher.0;
         Ok(sink)
     }
 

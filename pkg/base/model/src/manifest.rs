@@ -2,6 +2,7 @@
 //! validates their objects.
 
 use serde_json::Value;
+use svcnet_text::yaml;
 
 use crate::fields::Fields as _;
 use crate::json;
@@ -134,9 +135,10 @@ fn parse_yaml(first_line: usize, document: &str) -> Result<Option<Document>, Man
     // Pad the document, so that errors report line numbers in the file.
     let text = "\n".repeat(first_line - 1) + document;
     // kubectl reads YAML 1.1, in which `defaultMode: 0644` is octal.
-    let options = serde_saphyr::options! { legacy_octal_numbers: true };
+    let mut options = yaml::options();
+    options.legacy_octal_numbers = true;
 
-    match serde_saphyr::from_str_with_options::<Value>(&text, options) {
+    match serde_saphyr::from_str_with_options::<Value>(&yaml::normalize(&text), options) {
         Ok(Value::Null) => Ok(None),
         Ok(value) => Ok(Some(Document {
             line: first_line,
@@ -265,5 +267,11 @@ mod tests {
             "error converting YAML to JSON: yaml: unmarshal errors:\n  line 4: key \"kind\" \
              already set in map"
         );
+    }
+
+    #[test]
+    fn numbers_that_are_not_octal_or_exceed_64_bits_are_floats() {
+        let objects = parse("apiVersion: v1\nkind: A\nspec: [08, 100000000000000000000]").unwrap();
+        assert_eq!(objects[0].value["spec"], serde_json::json!([8.0, 1e20]));
     }
 }

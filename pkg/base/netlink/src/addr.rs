@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
@@ -50,7 +50,7 @@ impl Address {
             // svcnet assigns each address once, so duplicate address detection would only cost time.
             IpNet::V6(_) => message
                 .attributes
-                .push(AddressAttribute::Flags(AddressFlags::Nodad)),
+                .push(AddressAttribute::Flags(AddressFlags::NoDad)),
         }
 
         message
@@ -144,7 +144,7 @@ impl<S: Socket> Rtnl<S> {
     /// start, so that the kernel never chooses it as a source.
     pub fn lease_address(&mut self, address: Address, seconds: u32) -> Answer<'_, S, ()> {
         let mut message = address.message();
-        let mut lifetimes = CacheInfo::default();
+        let mut lifetimes = AddressCacheInfo::default();
         lifetimes.ifa_valid = seconds;
         message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
 

@@ -7,10 +7,10 @@ use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use ipnet::IpNet;
+use libc::NETLINK_ROUTE;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use netlink_packet_route::rule::RuleAttribute;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use tokio::io::Interest;
@@ -121,10 +121,7 @@ impl Notification {
             M::DelNeighbour(entry) if entry.header.family == AddressFamily::Bridge => {
                 Some(Self::BridgeEntryDeleted(entry.header.ifindex))
             }
-            M::NewQueueDiscipline(_)
-            | M::DelQueueDiscipline(_)
-            | M::NewTrafficFilter(_)
-            | M::DelTrafficFilter(_) => Some(Self::TrafficControl),
+            M::NewQdisc(_) | M::DelQdisc(_) | M::NewFilter(_) | M::DelFilter(_) => Some(Self::TrafficControl),
             _ => None,
         }
     }
@@ -237,9 +234,9 @@ impl PeerMonitor {
     }
 
     fn subscribe() -> io::Result<Self> {
-        let mut socket = netlink_sys::Socket::new(NETLINK_ROUTE)?;
+        let socket = netlink_sys::Socket::new(NETLINK_ROUTE)?;
         socket.bind_auto()?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         socket.set_listen_all_namespaces(true)?;
         for group in members(&[Group::Address, Group::Route]) {
             socket.add_membership(group as u32)?;

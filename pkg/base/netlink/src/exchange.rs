@@ -6,17 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use netlink_packet_core::{NLM_F_ACK_TLVS, NLM_F_CAPPED, NLM_F_DUMP_INTR, NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_core::{NLM_F_ACK_TLVS, NLM_F_CAPPED, NLM_F_DUMP_INTR};
 use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 use nix::sys::time::TimeVal;
+use rustix::buffer::spare_capacity;
+use rustix::net::{RecvFlags, recv};
 
 use crate::attr;
 
 pub(crate) const NLMSG_HEADER: usize = 16;
+pub(crate) const NLMSG_ERROR: u16 = 2;
+pub(crate) const NLMSG_DONE: u16 = 3;
 /// The extended ACK message of an error.
-pub(crate) const NLMSGERR_ATTR_MSG: u16 = 1;
+const NLMSGERR_ATTR_MSG: u16 = 1;
 /// The kernel splits a dump into pieces of up to 32 KiB; acknowledgements are smaller.
 const RECEIVE_BUFFER: usize = 64 << 10;
 /// The kernel responds before the send call returns, so a response that takes longer has been lost.
@@ -70,8 +74,8 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     /// Opens a socket for a protocol, such as `NETLINK_NETFILTER`.
-    pub(crate) fn open(protocol: isize) -> io::Result<Self> {
-        let mut socket = Socket::new(protocol)?;
+    pub(crate) fn open(protocol: i32) -> io::Result<Self> {
+        let socket = Socket::new(protocol)?;
         let port = socket.bind_auto()?.port_number();
         socket.connect(&SocketAddr::new(0, 0))?;
 
@@ -148,7 +152,7 @@ impl Exchange {
 
     /// Discards pending responses: one rejected batch can cause several errors.
     pub(crate) fn drain(&mut self) {
-        while self.receive_with(libc::MSG_DONTWAIT).is_ok() {}
+        while self.receive_with(RecvFlags::DONTWAIT).is_ok() {}
     }
 
     /// Assigns sequence numbers to the messages, and returns the first one and the count.
@@ -204,17 +208,18 @@ impl Exchange {
         }
 
         loop {
-            match self.receive_with(0) {
+            match self.receive_with(RecvFlags::empty()) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 other => return other.map_err(Failure::Receive),
             }
         }
     }
 
-    fn receive_with(&mut self, flags: libc::c_int) -> io::Result<()> {
+    fn receive_with(&mut self, flags: RecvFlags) -> io::Result<()> {
         self.buffer.clear();
         self.buffer.reserve(RECEIVE_BUFFER);
-        self.socket.recv(&mut self.buffer, flags).map(drop)
+        recv(&self.socket, spare_capacity(&mut self.buffer), flags)?;
+        Ok(())
     }
 }
 

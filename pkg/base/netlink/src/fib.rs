@@ -278,7 +278,7 @@ fn lookup_message(flow: &Flow) -> RouteMessage {
     // The kernel rejects other protocols here.
     if let Some((protocol @ (TCP | UDP), from, to)) = flow.transport {
         attributes.extend([
-            RouteAttribute::IpProto(protocol),
+            RouteAttribute::IpProtocol(protocol.into()),
             RouteAttribute::Sport(from),
             RouteAttribute::Dport(to),
         ]);
@@ -486,11 +486,11 @@ impl AnyRule {
             match attribute {
                 RuleAttribute::Source(address) => rule.from = IpNet::new(*address, header.src_len).ok(),
                 RuleAttribute::Destination(address) => rule.to = IpNet::new(*address, header.dst_len).ok(),
-                RuleAttribute::Iifname(name) => rule.in_link = Some(name.clone()),
-                RuleAttribute::Oifname(name) => rule.out_link = Some(name.clone()),
+                RuleAttribute::IifName(name) => rule.in_link = Some(name.clone()),
+                RuleAttribute::OifName(name) => rule.out_link = Some(name.clone()),
                 RuleAttribute::Priority(priority) => rule.priority = *priority,
                 RuleAttribute::Protocol(protocol) => rule.protocol = (*protocol).into(),
-                RuleAttribute::IpProtocol(protocol) => rule.ip_protocol = Some((*protocol).into()),
+                RuleAttribute::IpProtocol(protocol) => rule.ip_protocol = (*protocol).try_into().ok(),
                 RuleAttribute::SourcePortRange(range) => rule.source_ports = Some(range.start..=range.end),
                 RuleAttribute::DestinationPortRange(range) => rule.ports = Some(range.start..=range.end),
                 RuleAttribute::UidRange(range) => rule.users = Some(range.start..=range.end),
@@ -498,7 +498,7 @@ impl AnyRule {
                 RuleAttribute::SuppressPrefixLen(length) if *length != u32::MAX => {
                     rule.suppress_prefix_length = Some(*length);
                 }
-                RuleAttribute::TunId(_) | RuleAttribute::L3MDev(true) => rule.has_other_selectors = true,
+                RuleAttribute::TunId(_) | RuleAttribute::L3MDev => rule.has_other_selectors = true,
                 RuleAttribute::Table(found) => table = *found,
                 RuleAttribute::Goto(priority) => target = *priority,
                 RuleAttribute::FwMark(found) => mark = Some(*found),
@@ -514,7 +514,7 @@ impl AnyRule {
         rule.action = match header.action {
             RuleAction::ToTable => Action::Lookup(table),
             RuleAction::Goto => Action::Goto(target),
-            RuleAction::Blackhole => Action::Reject(Kind::Blackhole),
+            RuleAction::BlackHole => Action::Reject(Kind::Blackhole),
             RuleAction::Unreachable => Action::Reject(Kind::Unreachable),
             RuleAction::Prohibit => Action::Reject(Kind::Prohibit),
             _ => Action::Nop,

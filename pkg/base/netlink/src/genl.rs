@@ -4,12 +4,12 @@
 use std::io;
 use std::ops::ControlFlow;
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
-use netlink_sys::protocols::NETLINK_GENERIC;
+use libc::NETLINK_GENERIC;
+use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST};
 use nix::errno::Errno;
 
 use crate::attr::{Reader, Writer};
-use crate::exchange::{Exchange, Failure, detail_suffix};
+use crate::exchange::{Exchange, Failure, NLMSG_DONE, NLMSG_ERROR, detail_suffix};
 use crate::nft::batch::finish_header;
 
 /// The size of `struct genlmsghdr`.

@@ -183,7 +183,7 @@ impl Link {
             up: flags.contains(LinkFlags::Up),
             lower_up: flags.contains(LinkFlags::LowerUp),
             loopback: flags.contains(LinkFlags::Loopback),
-            no_arp: flags.contains(LinkFlags::Noarp),
+            no_arp: flags.contains(LinkFlags::NoArp),
             master: None,
             lower: None,
             peer_netns: None,
@@ -298,7 +298,7 @@ impl<S: Socket> Rtnl<S> {
     }
 
     pub fn link_at(&mut self, index: u32) -> Answer<'_, S, Option<Link>> {
-        self.find_link(LinkUnspec::new_with_index(index), format_args!("link #{index}"))
+        self.find_link(LinkUnspec::new_with_ifindex(index), format_args!("link #{index}"))
     }
 
     fn find_link(
@@ -312,7 +312,7 @@ impl<S: Socket> Rtnl<S> {
     }
 
     pub fn change_link(&mut self, index: u32, change: &Change) -> Answer<'_, S, ()> {
-        let link = LinkUnspec::new_with_index(index)
+        let link = LinkUnspec::new_with_ifindex(index)
             .with(change.up, |link, up| if up { link.up() } else { link.down() })
             .with(change.name.as_ref(), LinkMessageBuilder::name)
             .with(change.mtu, LinkMessageBuilder::mtu)
@@ -341,7 +341,8 @@ impl<S: Socket> Rtnl<S> {
             .forward_delay(0)
             .mcast_snooping(false)
             .with(mac, |bridge, mac| bridge.address(mac.to_vec()))
-            .with(mtu, LinkMessageBuilder::mtu);
+            .with(mtu, LinkMessageBuilder::mtu)
+            .up();
         self.add_link("add bridge", name, bridge)
     }
 
@@ -401,7 +402,7 @@ impl<S: Socket> Rtnl<S> {
 
         let peer = end(LinkMessageBuilder::<LinkUnspec>::new(), far, mtu).build();
         let kind = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth);
-        let pair = end(kind, near, mtu).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
+        let pair = end(kind, near, mtu).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]));
 
         let names = format_args!("{} with peer {}", near.name, far.name);
         self.add_link("add veth", names, configure_near(pair))
@@ -409,7 +410,7 @@ impl<S: Socket> Rtnl<S> {
 
     /// Moves a link into another namespace, where it keeps its name.
     pub fn move_link(&mut self, index: u32, netns: &NetNs) -> Answer<'_, S, ()> {
-        let link = LinkUnspec::new_with_index(index).setns_by_fd(netns.as_raw_fd());
+        let link = LinkUnspec::new_with_ifindex(index).setns_by_fd(netns.as_raw_fd());
         let object = format_args!("#{index} to {}", netns.path().display());
         self.request("move link", object, RouteNetlinkMessage::SetLink(link.build()), 0)
     }
@@ -434,7 +435,7 @@ impl<S: Socket> Rtnl<S> {
         let object = format!("{name}: {port}");
 
         self.run(move |mut rt| async move {
-            let link = port_up(name, port).append_extra_attribute(no_address);
+            let link = port_up(name, port).append_attribute(no_address);
             let message = RouteNetlinkMessage::NewLink(link.build());
             match rt.request("open bridge port", object.clone(), message, 0).await {
                 // There is no IPv6, or the link's MTU is too small for it.
@@ -449,7 +450,7 @@ impl<S: Socket> Rtnl<S> {
 
     /// Deletes a link, including the peer of a veth. Succeeds if the link does not exist.
     pub fn delete_link(&mut self, index: u32) -> Answer<'_, S, ()> {
-        let link = LinkUnspec::new_with_index(index).build();
+        let link = LinkUnspec::new_with_ifindex(index).build();
         self.delete(
             "delete link",
             format_args!("#{index}"),

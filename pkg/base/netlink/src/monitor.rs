@@ -12,15 +12,13 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use futures::Future;
-use futures::channel::mpsc::UnboundedReceiver;
-use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
+use futures::{Future, StreamExt as _};
+use libc::NETLINK_ROUTE;
+use netlink_packet_core::NetlinkPayload;
 use netlink_packet_route::neighbour::NeighbourMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::SocketAddr;
-use netlink_sys::protocols::NETLINK_ROUTE;
 use rtnetlink::MulticastGroup;
-use rtnetlink::proto::Connection;
+use rtnetlink::proto::{Connection, NetlinkUnsolicitedStream};
 
 use crate::addr::Address;
 pub use crate::compat::monitor::*;
@@ -159,7 +157,7 @@ impl AsFd for Listener {
 /// that unread notifications stay in the kernel's bounded buffer.
 pub struct Monitor {
     connection: Connection<RouteNetlinkMessage>,
-    messages: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
+    messages: NetlinkUnsolicitedStream<RouteNetlinkMessage>,
 }
 
 impl Monitor {
@@ -184,7 +182,8 @@ impl Monitor {
         let is_closed = Pin::new(&mut self.connection).poll(context).is_ready();
 
         let mut events = Vec::new();
-        while let Ok((message, _)) = self.messages.try_recv() {
+        // An error is the last item of a connection that has closed.
+        while let Poll::Ready(Some(Ok((message, _)))) = self.messages.poll_next_unpin(context) {
             match message.payload {
                 NetlinkPayload::InnerMessage(message) => {
                     if let Some(event) = Event::from_message(message) {

@@ -76,7 +76,7 @@ impl Resolution {
             NeighbourState::Permanent => Self::Permanent(mac(message)?),
             NeighbourState::Incomplete => Self::Asking,
             NeighbourState::Failed => Self::Failed,
-            NeighbourState::Noarp => Self::NotNeeded,
+            NeighbourState::NoArp => Self::NotNeeded,
             NeighbourState::Reachable
             | NeighbourState::Stale
             | NeighbourState::Delay
@@ -182,7 +182,7 @@ impl<S: Socket> Rtnl<S> {
         mut key: NeighbourMessage,
         read: fn(&NeighbourMessage) -> Option<T>,
     ) -> Answer<'a, S, Option<T>> {
-        key.header.state = NeighbourState::None;
+        key.header.state = NeighbourState::empty();
         let request = RouteNetlinkMessage::GetNeighbour(key);
         let found = self.get(
             "find neighbour",
@@ -315,7 +315,7 @@ impl Rtnl {
 
 fn neighbour_key(link: u32, address: IpAddr) -> NeighbourMessage {
     let mut message = permanent(family(address), link, address, [0; 6]);
-    message.header.state = NeighbourState::None;
+    message.header.state = NeighbourState::empty();
     message
         .attributes
         .retain(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));

@@ -5,6 +5,9 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink_sys::Socket;
 use nix::sys::socket::{setsockopt, sockopt};
+use rustix::buffer::spare_capacity;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
 
 use crate::exchange::{Messages, RawMessage};
 
@@ -18,10 +21,10 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     /// Subscribes in the namespace of the calling thread. `pending_bytes` is the size of the receive buffer.
-    pub(crate) fn open(protocol: isize, groups: &[u32], pending_bytes: usize) -> io::Result<Self> {
-        let mut socket = Socket::new(protocol)?;
+    pub(crate) fn open(protocol: i32, groups: &[u32], pending_bytes: usize) -> io::Result<Self> {
+        let socket = Socket::new(protocol)?;
         socket.bind_auto()?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
 
         // Without the privilege to force the size, the buffer is smaller and overruns sooner.
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &pending_bytes);
@@ -53,12 +56,12 @@ impl Subscription {
         loop {
             self.buffer.clear();
             self.buffer.reserve(RECEIVE_BUFFER);
-            match self.socket.recv(&mut self.buffer, 0) {
+            match recv(&self.socket, spare_capacity(&mut self.buffer), RecvFlags::empty()) {
                 Ok(_) => Messages(&self.buffer).for_each(|message| each(Some(message))),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => each(None),
-                Err(error) => return Err(error),
+                Err(Errno::AGAIN) => return Ok(()),
+                Err(Errno::INTR) => {}
+                Err(Errno::NOBUFS) => each(None),
+                Err(error) => return Err(error.into()),
             }
         }
     }

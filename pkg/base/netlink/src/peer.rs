@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{LinkAttribute, LinkMessage};
-use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+use netlink_packet_route::nsid::{NsIdAttribute, NsIdMessage};
 
 use crate::addr::Address;
 use crate::link::{Link, read_link};
@@ -28,7 +28,7 @@ impl Rtnl {
         self.run(|mut rt| async move {
             let mut message = LinkMessage::default();
             message.header.index = index;
-            message.attributes.push(LinkAttribute::IfNetnsId(netns));
+            message.attributes.push(LinkAttribute::IfNetNsId(netns));
 
             let peer = rt
                 .get(
@@ -60,10 +60,10 @@ impl Rtnl {
 
     /// The ID of another namespace in this one. `None` if no link has had a peer there.
     pub fn id_of(&mut self, netns: &NetNs) -> Result<Option<i32>, Error> {
-        let mut message = NsidMessage::default();
+        let mut message = NsIdMessage::default();
         message
             .attributes
-            .push(NsidAttribute::Fd(netns.as_raw_fd().unsigned_abs()));
+            .push(NsIdAttribute::Fd(netns.as_raw_fd().unsigned_abs()));
         let object = netns.path().display().to_string();
 
         self.run(|mut rt| async move {
@@ -90,7 +90,7 @@ fn read_id(response: RouteNetlinkMessage) -> Option<i32> {
         return None;
     };
     message.attributes.iter().find_map(|attribute| match attribute {
-        NsidAttribute::Id(id) if *id >= 0 => Some(*id),
+        NsIdAttribute::Id(id) if *id >= 0 => Some(*id),
         _ => None,
     })
 }

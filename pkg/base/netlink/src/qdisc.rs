@@ -6,7 +6,7 @@ use std::fmt;
 
 use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, Nla};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::tc::{TcAttribute, TcHandle, TcHeader, TcMessage, TcOption};
+use netlink_packet_route::tc::{TcAttribute, TcHandle, TcHeader, TcMessage};
 use rtnetlink::LinkIfb;
 
 use crate::attr::{Reader, Writer};
@@ -120,9 +120,9 @@ impl Rtnl {
 
     /// Limits the rate of a link's outgoing traffic.
     pub fn limit_link(&mut self, link: u32, bucket: TokenBucket) -> Result<(), Error> {
-        let handle = TcHandle { major: 1, minor: 0 };
+        let handle = TcHandle::new(1, 0);
         let message = tc_message(link, TcHandle::ROOT, handle, "tbf", bucket.options());
-        let message = RouteNetlinkMessage::NewQueueDiscipline(message);
+        let message = RouteNetlinkMessage::NewQdisc(message);
         let what = format_args!("#{link}: {bucket}");
         self.request("set token bucket", what, message, NLM_F_CREATE | NLM_F_REPLACE)
     }
@@ -130,12 +130,9 @@ impl Rtnl {
     /// Redirects a link's incoming traffic through another link.
     pub fn redirect_ingress(&mut self, link: u32, target: u32) -> Result<(), Error> {
         let context = format!("#{link} over #{target}");
-        let handle = TcHandle {
-            major: 0xffff,
-            minor: 0,
-        };
+        let handle = TcHandle::new(0xffff, 0);
         let ingress = tc_message(link, TcHandle::INGRESS, handle, "ingress", Vec::new());
-        let ingress = RouteNetlinkMessage::NewQueueDiscipline(ingress);
+        let ingress = RouteNetlinkMessage::NewQdisc(ingress);
         self.request(
             "set ingress discipline",
             &context,
@@ -173,7 +170,7 @@ impl Rtnl {
 
         let mut filter = tc_message(link, handle, TcHandle::UNSPEC, "u32", options);
         filter.header.info = (1 << 16) | ALL_PROTOCOLS;
-        let filter = RouteNetlinkMessage::NewTrafficFilter(filter);
+        let filter = RouteNetlinkMessage::NewFilter(filter);
         self.request(
             "redirect incoming traffic of",
             &context,
@@ -194,20 +191,20 @@ impl Rtnl {
         self.delete(
             "delete ingress discipline",
             object,
-            RouteNetlinkMessage::DelQueueDiscipline(ingress),
+            RouteNetlinkMessage::DelQdisc(ingress),
         )
     }
 
     pub fn qdiscs(&mut self, link: u32) -> Result<Vec<Qdisc>, Error> {
         let index = i32::try_from(link).unwrap_or(i32::MAX);
-        let message = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::with_index(index));
+        let message = RouteNetlinkMessage::GetQdisc(TcMessage::with_index(index));
         let object = format_args!("#{link}");
         self.dump(
             "list queueing disciplines of",
             object,
             message,
             |response| match response {
-                RouteNetlinkMessage::NewQueueDiscipline(m) if m.header.index == index => Some(read(&m)),
+                RouteNetlinkMessage::NewQdisc(m) if m.header.index == index => Some(read(&m)),
                 _ => None,
             },
         )
@@ -224,8 +221,10 @@ fn read(message: &TcMessage) -> Qdisc {
     for attribute in &message.attributes {
         match attribute {
             TcAttribute::Kind(kind) => qdisc.kind.clone_from(kind),
-            TcAttribute::Options(options) if qdisc.is(QdiscKind::TokenBucket) => {
-                qdisc.rate_bytes = rate_of(options)
+            TcAttribute::Other(options)
+                if options.kind_bare() == TCA_OPTIONS && qdisc.is(QdiscKind::TokenBucket) =>
+            {
+                qdisc.rate_bytes = rate_of(options.value())
             }
             _ => {}
         }
@@ -235,14 +234,8 @@ fn read(message: &TcMessage) -> Qdisc {
 }
 
 /// Parses the rate. `netlink-packet-route` does not decode `tbf`, and returns its options as one attribute.
-fn rate_of(options: &[TcOption]) -> Option<u64> {
-    let [TcOption::Other(all)] = options else {
-        return None;
-    };
-
-    let mut bytes = vec![0; all.value_len()];
-    all.emit_value(&mut bytes);
-    let options = Reader::new(&bytes);
+fn rate_of(options: &[u8]) -> Option<u64> {
+    let options = Reader::new(options);
     match options.find(TCA_TBF_RATE64) {
         Some(rate) => Some(u64::from_ne_bytes(rate.try_into().ok()?)),
         None => {
@@ -253,12 +246,10 @@ fn rate_of(options: &[TcOption]) -> Option<u64> {
 }
 
 fn tc_message(link: u32, parent: TcHandle, handle: TcHandle, kind: &str, options: Vec<u8>) -> TcMessage {
-    let header = TcHeader {
-        index: i32::try_from(link).unwrap_or(i32::MAX),
-        handle,
-        parent,
-        ..TcHeader::default()
-    };
+    let mut header = TcHeader::default();
+    header.index = i32::try_from(link).unwrap_or(i32::MAX);
+    header.handle = handle;
+    header.parent = parent;
 
     let mut attributes = vec![TcAttribute::Kind(kind.to_string())];
     if !options.is_empty() {

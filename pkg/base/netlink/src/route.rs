@@ -100,7 +100,7 @@ impl Route {
 
         message.header.kind = RouteType::Unicast;
         if self.onlink {
-            message.header.flags = RouteFlags::Onlink;
+            message.header.flags = RouteFlags::OnLink;
         }
 
         let attributes = &mut message.attributes;
@@ -154,7 +154,7 @@ impl Route {
             gateway: None,
             link: 0,
             source: None,
-            onlink: header.flags.contains(RouteFlags::Onlink),
+            onlink: header.flags.contains(RouteFlags::OnLink),
             scope: match header.scope {
                 RouteScope::Link => Scope::Link,
                 _ => Scope::Universe,

@@ -20,19 +20,19 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use libc::NETLINK_ROUTE;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader,
-    NetlinkMessage, NetlinkPayload,
+    Emitable as _, ExtendedAckAttribute, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST,
+    NetlinkDeserializable, NetlinkHeader, NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_sys::AsyncSocket as _;
-use netlink_sys::protocols::NETLINK_ROUTE;
+use netlink_sys::SocketAddr;
 use nix::errno::Errno;
-use rtnetlink::Handle;
+use rtnetlink::proto::{ConnectionHandle, NetlinkProtoError};
 use svcnet_sync::Mutex;
 
 use crate::attr::{Reader, Writer};
-use crate::exchange::{Exchange, Failure, NLMSG_HEADER, NLMSGERR_ATTR_MSG, RawMessage, detail_suffix};
+use crate::exchange::{Exchange, Failure, RawMessage, detail_suffix};
 use crate::forwarding;
 use crate::kernel_option::SEE_CHECK;
 use crate::netns::NetNs;
@@ -184,6 +184,7 @@ enum Transport {
 
 /// The kernel's error and its extended ACK message.
 type Rejection = (io::Error, Option<String>);
+type Handle = ConnectionHandle<RouteNetlinkMessage>;
 type Request = NetlinkMessage<RouteNetlinkMessage>;
 type OnMessage<'e> = &'e mut (dyn FnMut(RouteNetlinkMessage) + Send);
 
@@ -191,18 +192,18 @@ impl Transport {
     fn socket() -> io::Result<Self> {
         let exchange = Exchange::open(NETLINK_ROUTE)?;
         // Makes the kernel filter dumps.
-        exchange.socket.set_netlink_get_strict_chk(true)?;
+        exchange.socket.set_netlink_strict_chk(true)?;
         Ok(Self::Socket(Arc::new(Mutex::new(exchange))))
     }
 
     fn connection() -> io::Result<Self> {
-        let (mut connection, handle, _) = rtnetlink::new_connection_with_strict_check()?;
+        let (mut connection, handle, _) =
+            rtnetlink::proto::new_connection(NETLINK_ROUTE).map_err(io_error)?;
         connection.set_forward_ack(true);
         connection.set_forward_done(true);
-
-        let socket = connection.socket_mut().socket_mut();
-        socket.set_ext_ack(true)?;
-        socket.set_cap_ack(true)?;
+        connection.set_netlink_strict_chk(true)?;
+        connection.set_ext_ack(true)?;
+        connection.set_cap_ack(true)?;
 
         tokio::spawn(connection);
         Ok(Self::Connection(handle))
@@ -210,13 +211,14 @@ impl Transport {
 
     /// Passes the objects in the response to `on_message`. Returns false if a concurrent change interrupted
     /// the dump.
-    async fn exchange(&mut self, mut request: Request, on_message: OnMessage<'_>) -> Result<bool, Rejection> {
+    async fn exchange(&mut self, request: Request, on_message: OnMessage<'_>) -> Result<bool, Rejection> {
         match self {
             Self::Connection(handle) => exchange_async(handle, request, on_message).await,
             Self::Socket(socket) => {
-                request.finalize();
-                let mut bytes = vec![0; request.buffer_len()];
-                request.serialize(&mut bytes);
+                let mut bytes = Vec::new();
+                request
+                    .emit(&mut bytes)
+                    .map_err(|error| (io::Error::other(error), None))?;
 
                 let mut socket = socket.lock();
                 socket
@@ -231,32 +233,38 @@ impl Transport {
     }
 }
 
-/// The request methods of `rtnetlink` hide interrupted dumps and extended ACK messages.
+/// `rtnetlink::Handle` abandons an interrupted dump, and so cannot return the last attempt's objects.
 async fn exchange_async(
-    handle: &mut Handle,
+    handle: &Handle,
     request: Request,
     on_message: OnMessage<'_>,
 ) -> Result<bool, Rejection> {
     let mut responses = handle
-        .request(request)
-        .map_err(|error| (io::Error::other(error), None))?;
+        .request(request, SocketAddr::new(0, 0))
+        .map_err(|error| (io_error(error), None))?;
 
     let mut is_consistent = true;
     while let Some(response) = responses.next().await {
+        let response = match response {
+            Ok(response) => response,
+            // As on a blocking socket, one object that does not decode must not hide the others.
+            Err(NetlinkProtoError::MalformedMessage { .. }) => continue,
+            Err(error) => return Err((io_error(error), None)),
+        };
         if response.header.flags & NLM_F_DUMP_INTR != 0 {
             is_consistent = false;
         }
 
         match response.payload {
             NetlinkPayload::InnerMessage(message) => on_message(message),
-            NetlinkPayload::Error(error) if error.code.is_none() => return Ok(is_consistent),
-            // The attributes follow the header of the request, which the kernel echoes.
-            NetlinkPayload::Error(error) => {
-                let attributes = error.header.get(NLMSG_HEADER..).unwrap_or_default();
-                return Err(rejection(error.raw_code(), attributes));
+            NetlinkPayload::Error(error) if error.is_ack() => return Ok(is_consistent),
+            NetlinkPayload::Error(error) => return Err(rejection(error.code, error.extended_ack)),
+            NetlinkPayload::Done(done) => {
+                return match done.code {
+                    None | Some(0) => Ok(is_consistent),
+                    Some(code) => Err(rejection(code, done.extended_ack)),
+                };
             }
-            NetlinkPayload::Done(done) if done.code == 0 => return Ok(is_consistent),
-            NetlinkPayload::Done(done) => return Err(rejection(done.code, &done.extended_ack)),
             _ => {}
         }
     }
@@ -264,10 +272,20 @@ async fn exchange_async(
     Err((io::ErrorKind::ConnectionAborted.into(), None))
 }
 
-fn rejection(code: i32, attributes: &[u8]) -> Rejection {
+fn io_error(error: NetlinkProtoError) -> io::Error {
+    match error {
+        NetlinkProtoError::SocketIo(error) => error,
+        other => io::Error::other(other),
+    }
+}
+
+fn rejection(code: i32, attributes: Vec<ExtendedAckAttribute>) -> Rejection {
     let error = io::Error::from_raw_os_error(code.saturating_neg());
-    let hint = Reader::new(attributes).text(NLMSGERR_ATTR_MSG);
-    (error, hint.map(str::to_string))
+    let hint = attributes.into_iter().find_map(|attribute| match attribute {
+        ExtendedAckAttribute::Msg(text) => Some(text),
+        _ => None,
+    });
+    (error, hint)
 }
 
 /// Parses the object in a message. Returns `None` if `netlink-packet-route` cannot decode it.

@@ -9,7 +9,7 @@ use std::io::{self, BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use libc::NETLINK_SOCK_DIAG;
 
 use crate::attr;
 use crate::exchange::Exchange;
@@ -173,8 +173,8 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
         8 => Ipv4Addr::from(parse_word(ip, 0)?).into(),
         32 => {
             let mut bytes = [0; 16];
-            for (at, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-                chunk.copy_from_slice(&parse_word(ip, at * 8)?);
+            for (at, chunk) in bytes.as_chunks_mut().0.iter_mut().enumerate() {
+                *chunk = parse_word(ip, at * 8)?;
             }
             Ipv6Addr::from(bytes).to_canonical()
         }

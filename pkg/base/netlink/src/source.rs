@@ -27,7 +27,7 @@ impl SourceRank {
         let is_tentative =
             flags.contains(AddressHeaderFlags::Tentative) && !flags.contains(AddressHeaderFlags::Optimistic);
         Self {
-            is_unconfirmed: flags.contains(AddressHeaderFlags::Dadfailed) || is_tentative,
+            is_unconfirmed: flags.contains(AddressHeaderFlags::DadFailed) || is_tentative,
             deprecated: flags.contains(AddressHeaderFlags::Deprecated),
             temporary: flags.contains(AddressHeaderFlags::Secondary),
             is_static_host_address: address.net.prefix_len() == 128

@@ -21,23 +21,25 @@ fn message(link: u32, parent: TcHandle) -> TcMessage {
 
 /// `TC_H_MAKE(TC_H_CLSACT, TC_H_MIN_INGRESS)`, or the same with `TC_H_MIN_EGRESS`.
 fn hook(is_ingress: bool) -> TcHandle {
-    TcHandle {
-        major: 0xffff,
-        minor: if is_ingress { 0xfff2 } else { 0xfff3 },
-    }
+    let minor = if is_ingress {
+        TcHandle::MIN_INGRESS
+    } else {
+        TcHandle::MIN_EGRESS
+    };
+    TcHandle::new(TcHandle::CLSACT.major, minor)
 }
 
 impl Rtnl {
     /// The indexes of the links that have the qdisc `clsact`.
     pub fn links_with_clsact(&mut self) -> Result<Vec<u32>, Error> {
-        let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
+        let request = RouteNetlinkMessage::GetQdisc(TcMessage::default());
         let clsact = TcAttribute::Kind("clsact".to_string());
         self.dump(
             "list",
             "queueing disciplines",
             request,
             |response| match response {
-                RouteNetlinkMessage::NewQueueDiscipline(qdisc) if qdisc.attributes.contains(&clsact) => {
+                RouteNetlinkMessage::NewQdisc(qdisc) if qdisc.attributes.contains(&clsact) => {
                     qdisc.header.index.try_into().ok()
                 }
                 _ => None,
@@ -48,10 +50,10 @@ impl Rtnl {
     pub fn traffic_filters(&mut self, link: u32) -> Result<Vec<TrafficFilter>, Error> {
         let mut filters = Vec::new();
         for is_ingress in [true, false] {
-            let request = RouteNetlinkMessage::GetTrafficFilter(message(link, hook(is_ingress)));
+            let request = RouteNetlinkMessage::GetFilter(message(link, hook(is_ingress)));
             let object = format_args!("#{link}");
             let listed = self.dump("list filters of", object, request, |response| match response {
-                RouteNetlinkMessage::NewTrafficFilter(filter) => Some(TrafficFilter {
+                RouteNetlinkMessage::NewFilter(filter) => Some(TrafficFilter {
                     is_ingress,
                     priority: (filter.header.info >> 16) as u16,
                 }),
@@ -71,13 +73,13 @@ impl Rtnl {
         self.delete(
             "delete a filter of",
             object,
-            RouteNetlinkMessage::DelTrafficFilter(message),
+            RouteNetlinkMessage::DelFilter(message),
         )
     }
 
     /// Deletes the qdisc `clsact` with its filters.
     pub fn delete_clsact(&mut self, link: u32) -> Result<(), Error> {
-        let request = RouteNetlinkMessage::DelQueueDiscipline(message(link, TcHandle::INGRESS));
+        let request = RouteNetlinkMessage::DelQdisc(message(link, TcHandle::INGRESS));
         self.delete("delete the qdisc clsact of", format_args!("#{link}"), request)
     }
 }

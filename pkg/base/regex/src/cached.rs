@@ -35,7 +35,7 @@ impl MemoryBudget {
 
     fn reserve(&'static self, bytes: usize) -> Option<Reservation> {
         self.free_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |free| {
                 free.checked_sub(bytes)
             })
             .ok()?;

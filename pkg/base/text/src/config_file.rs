@@ -14,6 +14,8 @@ use std::path::Path;
 use serde_json::Value;
 use svcnet_files::PRIVATE;
 
+use crate::yaml;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EditError {
     #[error("the file is not a list of settings in YAML")]
@@ -113,7 +115,7 @@ fn verify_edit(text: String, expected: &BTreeMap<String, Value>) -> Result<Strin
 
 fn parse_settings(text: &str) -> Result<BTreeMap<String, Value>, EditError> {
     let read: Result<Option<BTreeMap<String, Value>>, _> =
-        serde_saphyr::from_str(&text.replace("\r\n", "\n"));
+        serde_saphyr::from_str_with_options(&yaml::normalize(&text.replace("\r\n", "\n")), yaml::options());
     Ok(read.map_err(|_| EditError::NotSettings)?.unwrap_or_default())
 }
 
@@ -337,5 +339,11 @@ server: https://a:6443
             set(&new, &settings).unwrap_err().to_string(),
             "token: its lines cannot be distinguished from those of other keys; edit the file by hand"
         );
+    }
+
+    #[test]
+    fn a_long_number_does_not_prevent_edits() {
+        let text = "token: 100000000000000000000\n";
+        assert!(with_setting(text, "disable", "dns").unwrap().starts_with(text));
     }
 }

@@ -5,6 +5,7 @@ mod compat;
 pub mod config_file;
 mod table;
 pub mod terminal;
+pub mod yaml;
 
 use std::io;
 use std::path::Path;

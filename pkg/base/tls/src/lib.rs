@@ -13,7 +13,6 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::default_provider;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, Error, InconsistentKeys};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -22,10 +21,19 @@ pub use crate::trust::{Trust, Unverified, system_roots, verify_chain};
 pub use crate::verifier::Verifier;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    let mut provider = default_provider();
+    let mut provider = ring_provider();
     provider.signature_verification_algorithms = ecdsa::extend(provider.signature_verification_algorithms);
     Arc::new(provider)
 });
+
+/// Returns ring's provider unchanged. It offers no post-quantum key exchange.
+#[expect(
+    deprecated,
+    reason = "the alternative, aws-lc-rs, would be a second cryptographic library"
+)]
+pub fn ring_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// Returns ring's provider, extended to verify ECDSA signatures with P-521 or SHA-512.
 pub fn provider() -> Arc<CryptoProvider> {

@@ -13,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use svcnet_files::{PRIVATE, if_found};
+use svcnet_text::yaml;
 
 use crate::http::yaml::to_block_style;
 
@@ -148,7 +149,8 @@ impl Document {
 
     fn parse(content: &[u8]) -> Option<Self> {
         let text = svcnet_text::decode(content).ok()?;
-        let value: Value = serde_saphyr::from_str(&text).ok()?;
+        let value: Value =
+            serde_saphyr::from_str_with_options(&yaml::normalize(&text), yaml::options()).ok()?;
 
         let is_kubeconfig = value["kind"] == "Config" || value["clusters"].is_array();
         let has_valid_lists = LISTS.iter().all(|(list, field)| match &value[list] {

@@ -389,6 +389,10 @@ impl File {
 }
 
 /// Stores in the file's record that `server` applies this version, or that it has an old one.
+#[expect(
+    clippy::result_large_err,
+    reason = "the size does not matter beside requests to the API"
+)]
 async fn claim_record(
     cluster: &Cluster,
     file: &str,

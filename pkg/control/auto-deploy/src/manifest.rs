@@ -89,7 +89,7 @@ pub(crate) struct Manifest {
 
 impl Checksum {
     pub(crate) fn of(bytes: &[u8]) -> Self {
-        Self(format!("{:x}", Sha256::digest(bytes)))
+        Self(hex::encode(Sha256::digest(bytes)))
     }
 
     pub(crate) fn as_str(&self) -> &str {

@@ -330,12 +330,12 @@ fn nodes_that_do_not_hear_each_other_do_not_both_claim() {
     let mut segment = Segment::new(2, &all);
 
     // Neither knows the other, except by ARP.
-    for host in 0..2 {
+    for (host, node) in segment.hosts.iter_mut().enumerate() {
         let alone = Desired {
             peers: BTreeMap::new(),
             ..desired(host, 2, &all)
         };
-        segment.hosts[host].core.set_desired(alone, false);
+        node.core.set_desired(alone, false);
     }
 
     segment.cut(1, true);

@@ -142,7 +142,7 @@ fn a_node_that_is_not_ready_and_hears_nobody_lets_ready_nodes_claim_first() {
         let all = addresses(10);
         let mut segment = Segment::new(2, &all);
 
-        for host in 0..2 {
+        for (host, node) in segment.hosts.iter_mut().enumerate() {
             let mut desired = Desired {
                 peers: BTreeMap::new(),
                 ..desired(host, 2, &all)
@@ -150,7 +150,7 @@ fn a_node_that_is_not_ready_and_hears_nobody_lets_ready_nodes_claim_first() {
             for address in desired.addresses.values_mut() {
                 address.has_alternative = host == 1;
             }
-            segment.hosts[host].core.set_desired(desired, false);
+            node.core.set_desired(desired, false);
         }
 
         segment.cut(0, true);

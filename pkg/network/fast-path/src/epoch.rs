@@ -65,7 +65,7 @@ impl Epoch {
         let Inner { state, map } = &mut *self.0.lock();
         change(state);
         // Writing an array allocates nothing. If it fails regardless, the lease expires.
-        if let Err(error) = map.set(0, state.encode(), 0) {
+        if let Err(error) = map.set(0, &state.encode(), 0) {
             tracing::debug!(%error, "cannot update the state of the fast path");
         }
     }

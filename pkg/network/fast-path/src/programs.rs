@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use aya::maps::{self, Array, Map, MapData, MapError, RingBuf};
-use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions};
+use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttach};
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader, VerifierLogLevel};
@@ -64,14 +64,11 @@ impl Program {
 impl Programs {
     pub(crate) fn load(capacity: u32, threshold: u16) -> Result<(Self, Observations, Arc<Epoch>)> {
         let mut ebpf = EbpfLoader::new()
-            .btf(None)
             .verifier_log_level(VerifierLogLevel::DISABLE)
             .map_max_entries("svcnet_flows", capacity)
             .map_max_entries("svcnet_exits", capacity)
             .load(aya::include_bytes_aligned!("../bpf/flow_cache.o"))
             .context("create the eBPF maps")?;
-        // The loader has parsed the kernel's BTF, which takes megabytes.
-        svcnet_netlink::memory::trim_heap();
 
         for program in [Program::Forward, Program::Observe] {
             program
@@ -114,8 +111,16 @@ impl Programs {
     }
 
     fn attach_to(&mut self, rt: &mut Rtnl, program: Program, link: u32, name: &str) -> Result<()> {
+        let direction = match program {
+            Program::Forward => TcAttachType::Ingress,
+            Program::Observe => TcAttachType::Egress,
+        };
+
         let options = if self.has_tcx {
-            TcAttachOptions::TcxOrder(LinkOrder::last())
+            TcAttach::Tcx {
+                attach_type: direction,
+                order: LinkOrder::last(),
+            }
         } else {
             let qdiscs = rt.qdiscs(link)?;
             // An `ingress` qdisc takes the place of `clsact` and has no egress hook, so the link's flows
@@ -124,22 +129,20 @@ impl Programs {
                 return Ok(());
             }
             if !qdiscs.iter().any(|qdisc| qdisc.is(QdiscKind::Clsact)) {
-                tc::qdisc_add_clsact(name).with_context(|| format!("add the qdisc clsact to {name}"))?;
+                tc::qdisc_add_clsact(link).with_context(|| format!("add the qdisc clsact to {name}"))?;
             }
-            TcAttachOptions::Netlink(NlOptions {
-                priority: FILTER_PRIORITY,
-                ..NlOptions::default()
-            })
-        };
-
-        let direction = match program {
-            Program::Forward => TcAttachType::Ingress,
-            Program::Observe => TcAttachType::Egress,
+            TcAttach::Netlink {
+                parent: direction.into(),
+                options: NlOptions {
+                    priority: FILTER_PRIORITY,
+                    ..NlOptions::default()
+                },
+            }
         };
 
         let classifier = program.classifier(&mut self.ebpf)?;
         let id = classifier
-            .attach_with_options(name, direction, options)
+            .attach(link, options)
             .with_context(|| format!("attach {} to {name}", program.name()))?;
         self.attached.insert((link, program), classifier.take_link(id)?);
         Ok(())
@@ -153,7 +156,7 @@ impl Programs {
 
     /// Inserts a flow that cannot be verified yet. The programs already record when its connection closes.
     pub(crate) fn insert(&mut self, flow: &Flow) -> Result<(), MapError> {
-        self.flows.insert(encode_tuple(&flow.tuple), flow.encode(), 0)?;
+        self.flows.insert(&encode_tuple(&flow.tuple), &flow.encode(), 0)?;
         self.adjust_port_count(flow, 1)
     }
 
@@ -161,7 +164,7 @@ impl Programs {
     pub(crate) fn enable(&mut self, flow: &Flow) -> Result<(), MapError> {
         let egress_tuple = encode_tuple(&flow.observed.tuple);
         let ingress_tuple = encode_tuple(&flow.tuple);
-        self.exits.insert(egress_tuple, ingress_tuple, 0)
+        self.exits.insert(&egress_tuple, &ingress_tuple, 0)
     }
 
     pub(crate) fn remove(&mut self, flow: &Flow) {
@@ -175,7 +178,7 @@ impl Programs {
     fn adjust_port_count(&mut self, flow: &Flow, change: i32) -> Result<(), MapError> {
         let slot = port_slot(&flow.tuple);
         let count = self.ports.get(&slot, 0)?;
-        self.ports.set(slot, count.saturating_add_signed(change), 0)
+        self.ports.set(slot, &count.saturating_add_signed(change), 0)
     }
 
     pub(crate) fn usage(&self, tuple: &Tuple) -> Option<Usage> {

@@ -6,6 +6,7 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 use svcnet_api::schema::Check;
 use svcnet_api::{ApiError, FieldError, FieldPath, Fields as _, Kind, Reason, registry, schema};
 use svcnet_crd::schema::Schema;
+use svcnet_text::yaml;
 
 use super::protobuf;
 
@@ -57,7 +58,8 @@ fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
     }
 
     let text = std::str::from_utf8(body).map_err(|_| ApiError::bad_request("the body is not UTF-8"))?;
-    let error = match serde_saphyr::from_str(text) {
+    let text = yaml::normalize(text);
+    let error = match serde_saphyr::from_str_with_options(&text, yaml::options()) {
         Ok(value) => return Ok((value, Vec::new())),
         Err(error) => error,
     };
@@ -67,8 +69,9 @@ fn yaml(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
         return schema::decode(body).map_err(|_| yaml_error(error));
     };
 
-    let lenient = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-    let value = serde_saphyr::from_str_with_options(text, lenient).map_err(yaml_error)?;
+    let mut lenient = yaml::options();
+    lenient.duplicate_keys = DuplicateKeyPolicy::LastWins;
+    let value = serde_saphyr::from_str_with_options(&text, lenient).map_err(yaml_error)?;
     Ok((value, vec![strict_error]))
 }
 
@@ -276,4 +279,23 @@ fn prune_custom(custom: &Schema, value: &mut Value) -> Check {
 
     check.unknown.extend(custom.prune(value));
     check
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn yaml_integers_beyond_64_bits_are_floats() {
+        for body in ["a: 100000000000000000000", "a: 1\na: 100000000000000000000"] {
+            assert_eq!(yaml(body.as_bytes()).unwrap().0, json!({"a": 1e20}));
+        }
+    }
+
+    #[test]
+    fn yaml_with_too_many_nodes_is_refused() {
+        assert!(yaml("- 0\n".repeat(250_000).as_bytes()).is_err());
+    }
 }

@@ -8,6 +8,7 @@ use std::fmt;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
+use svcnet_text::yaml;
 
 /// A node of a `BTreeMap<String, Value>`.
 const MAP_BYTES: usize = 640;
@@ -51,8 +52,11 @@ pub fn of_json(json: &[u8], max: usize) -> usize {
 /// Like [`of_json`], but for YAML. Aliases are counted in their expanded form.
 pub fn of_yaml(yaml: &[u8], max: usize) -> usize {
     let mut weigher = Weigher::new(max);
-    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
-    _ = serde_saphyr::with_deserializer_from_slice_with_options(yaml, options, |deserializer| {
+    // The text and the limits are the decoder's, which refuses anything but UTF-8.
+    let text = yaml::normalize(std::str::from_utf8(yaml).unwrap_or_default());
+    let mut options = yaml::options();
+    options.duplicate_keys = DuplicateKeyPolicy::LastWins;
+    _ = serde_saphyr::with_deserializer_from_slice_with_options(text.as_bytes(), options, |deserializer| {
         Node::new(&mut weigher, Position::Member).deserialize(deserializer)
     });
     weigher.weight()
@@ -349,6 +353,7 @@ mod tests {
             "<<: {m: 1}\n",
             "t: !!str 1\n",
             "f: 1e3\n",
+            "i: 100000000000000000000\n",
         ] {
             let yaml = format!("{start}a: &a {maps}\nb: [*a, *a, *a, *a, *a, *a, *a, *a, *a]\n");
             assert!(of_yaml(yaml.as_bytes(), usize::MAX) > 100 * MAP_BYTES, "{start}");

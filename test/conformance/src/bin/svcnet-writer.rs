@@ -79,7 +79,7 @@ async fn delete_old_objects(api: Api<ConfigMap>, names: Vec<String>, boot: u64) 
 }
 
 async fn write_objects(api: Api<ConfigMap>, boot: u64, writer: usize) {
-    for sequence in 0.. {
+    for sequence in 0..u64::MAX {
         // Log-uniform: as many sizes between 1 and 10 KB as between 100 KB and 1 MB.
         let size = 1000.0 * 10_f64.powf(rand::rng().random_range(0.0..3.0));
         let name = format!("b-{boot}-{writer}-{sequence}-{size:.0}");

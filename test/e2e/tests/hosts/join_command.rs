@@ -121,7 +121,7 @@ fn a_pasted_command_verifies_the_server_and_runs_its_binary() {
     install_tools(&second);
     first.binary = first.dir.join("svcnet");
     fs::copy(binary(), &first.binary).unwrap();
-    let running_hash = format!("{:x}", Sha256::digest(fs::read(&first.binary).unwrap()));
+    let running_hash = hex::encode(Sha256::digest(fs::read(&first.binary).unwrap()));
 
     let created = start_server(&mut first, "before.example");
     let token = created.text();

@@ -129,7 +129,7 @@ fn plan_keys(data: &Data, plan: &mut DataPlan) -> anyhow::Result<()> {
         return Ok(());
     };
     // The name follows from the content, so the keys of another cluster are never replaced.
-    let hash = format!("{:x}", Sha256::digest(keys));
+    let hash = hex::encode(Sha256::digest(keys));
     let to = data.keys_dir.join(&hash[..KEY_ID_DIGITS]);
 
     let mut paths = entries(&data.dir.join("pki"))?;

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use svcnet_text::yaml;
 
 use self::endpoint::Endpoint;
 use crate::schema::Type::{self, Boolean, Fields, List, Map, Scalar, Text};
@@ -160,7 +161,7 @@ pub(crate) fn read(path: &Path) -> Result<File, InvalidFile> {
 
 impl Registries {
     pub(crate) fn parse(text: &str) -> Result<Self, InvalidFile> {
-        let document: Value = from_yaml(text)?;
+        let document: Value = from_yaml(&yaml::normalize(text))?;
         let violations = SCHEMA.check(&document);
         if !violations.is_empty() {
             let problems = violations.iter().map(ToString::to_string).collect();
@@ -368,7 +369,7 @@ fn read_pem(path: &Path, label: &str) -> anyhow::Result<String> {
 
 /// Parses YAML. An error reports the position without an excerpt, which could show a password.
 fn from_yaml<T: DeserializeOwned + Default>(text: &str) -> Result<T, InvalidFile> {
-    match serde_saphyr::from_str::<Option<T>>(text) {
+    match serde_saphyr::from_str_with_options::<Option<T>>(text, yaml::options()) {
         Ok(value) => Ok(value.unwrap_or_default()),
         Err(error) => {
             let message = error

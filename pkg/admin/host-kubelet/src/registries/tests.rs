@@ -123,7 +123,15 @@ server = "https://private.example/v2"
 #[test]
 fn credentials_keep_their_spelling_and_reach_docker_hub_under_any_of_its_names() {
     for key in ["docker.io", "https://index.docker.io/v1/", "registry-1.docker.io"] {
-        for password in ["0123", "1e3", "no", "0x1F", "1.50"] {
+        for password in [
+            "0123",
+            "1e3",
+            "no",
+            "0x1F",
+            "1.50",
+            "089",
+            "123456789012345678901234",
+        ] {
             let text = format!(
                 "\
 configs:
@@ -185,6 +193,7 @@ fn errors_have_the_field_and_the_remedy_but_no_password() {
         ("configs: {a.io: {tls: {insecure_skip_verify: 'true'}}}", "true or false, without quotes"),
         ("configs:\n  a.io:\n    auth:\n      password: SECRET\n     username: u\n", "line 5"),
         ("configs:\n  a.io:\n    auth:\n      password: *SECRET\n", "line 4"),
+        ("configs:\n  a.io:\n    auth:\n      password: !SECRET\n", "passwords in quotes"),
     ];
 
     for (text, expected) in cases {

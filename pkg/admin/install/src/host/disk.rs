@@ -76,7 +76,7 @@ fn hash_file(path: &Path) -> io::Result<String> {
     loop {
         let length = file.read(&mut chunk)?;
         if length == 0 {
-            return Ok(format!("{:x}", hasher.finalize()));
+            return Ok(hex::encode(hasher.finalize()));
         }
         hasher.update(&chunk[..length]);
     }

@@ -355,7 +355,7 @@ impl<'a> SchemaChecker<'a> {
             Ok(_) => return,
             Err(
                 base64::DecodeError::InvalidByte(offset, _)
-                | base64::DecodeError::InvalidLastSymbol(offset, _),
+                | base64::DecodeError::InvalidLastSymbol { offset, .. },
             ) => offset,
             Err(_) => text.len(),
         };

@@ -112,9 +112,9 @@ pub(crate) fn build_map<'a>(
 ) -> Result<Value<'a>> {
     meter.charge_items(2)?;
     let mut map = Map::empty();
-    for (entry, is_optional) in operands.chunks_exact(2).zip(optional) {
-        if let Some(value) = literal_element(entry[1].clone(), *is_optional)? {
-            map.insert(entry[0].clone(), value, meter)?;
+    for ([key, value], is_optional) in operands.as_chunks().0.iter().zip(optional) {
+        if let Some(value) = literal_element(value.clone(), *is_optional)? {
+            map.insert(key.clone(), value, meter)?;
         }
     }
 

@@ -6,6 +6,7 @@
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
+use svcnet_text::yaml;
 
 use super::{
     AddressRange, IPAddressPool, IPAddressPoolSpec, L2Advertisement, L2AdvertisementSpec, RangeError,
@@ -61,8 +62,8 @@ pub enum LegacyError {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 struct ConfigFile {
-    #[serde(default)]
-    address_pools: Vec<PoolEntry>,
+    /// The list and its entries may be null, which counts as empty.
+    address_pools: Option<Vec<Option<PoolEntry>>>,
     /// These are only reported: BGP is configured with objects.
     #[serde(default)]
     peers: serde_json::Value,
@@ -73,7 +74,7 @@ struct ConfigFile {
 struct PoolEntry {
     name: String,
     protocol: String,
-    addresses: Vec<String>,
+    addresses: Option<Vec<String>>,
     auto_assign: Option<bool>,
     avoid_buggy_ips: Option<bool>,
 }
@@ -103,7 +104,8 @@ impl LegacyConfig {
     fn convert(file: ConfigFile) -> Result<Self, LegacyError> {
         let mut config = Self::default();
         let mut defined: Vec<AddressRange> = Vec::new();
-        for (index, entry) in file.address_pools.into_iter().enumerate() {
+        for (index, entry) in file.address_pools.into_iter().flatten().enumerate() {
+            let entry = entry.unwrap_or_default();
             if entry.name.is_empty() {
                 return Err(LegacyError::Unnamed(index + 1));
             }
@@ -160,7 +162,7 @@ impl LegacyConfig {
         self.pools.push(IPAddressPool {
             metadata,
             spec: IPAddressPoolSpec {
-                addresses: entry.addresses,
+                addresses: entry.addresses.unwrap_or_default(),
                 auto_assign: entry.auto_assign,
                 avoid_buggy_ips: entry.avoid_buggy_ips,
                 service_allocation: None,
@@ -192,11 +194,14 @@ impl ConfigFile {
             return Ok(Self::default());
         }
 
-        match serde_saphyr::from_str(text) {
-            Ok(file) => Ok(file),
+        // A document without content is null.
+        let parse = |text: &str| serde_saphyr::from_str_with_options::<Option<Self>>(text, yaml::options());
+        match parse(text) {
+            Ok(file) => Ok(file.unwrap_or_default()),
             // YAML forbids tabs in indentation, but editors insert them. The message refers to the original
-            // text.
-            Err(error) => serde_saphyr::from_str(&expand_tabs(text))
+            // text. Only `peers`, which is untyped, needs normalized numbers.
+            Err(error) => parse(&yaml::normalize(&expand_tabs(text)))
+                .map(Option::unwrap_or_default)
                 .map_err(|_| LegacyError::Yaml(error.without_snippet().to_string())),
         }
     }
@@ -214,12 +219,12 @@ fn expand_tabs(text: &str) -> String {
 }
 
 fn parse_ranges(entry: &PoolEntry) -> Result<Vec<AddressRange>, LegacyError> {
-    if entry.addresses.is_empty() {
+    let addresses = entry.addresses.as_deref().unwrap_or_default();
+    if addresses.is_empty() {
         return Err(LegacyError::Empty(entry.name.clone()));
     }
 
-    entry
-        .addresses
+    addresses
         .iter()
         .map(|text| {
             text.parse().map_err(|source| LegacyError::Address {
@@ -359,5 +364,32 @@ mod tests {
             let error = LegacyConfig::parse(&text).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn null_counts_as_empty() {
+        for text in [
+            "# none\n",
+            "---\n",
+            "address-pools:\n",
+            "peers:\naddress-pools: null\n",
+        ] {
+            assert_eq!(LegacyConfig::parse(text), Ok(LegacyConfig::default()), "{text:?}");
+        }
+        assert_eq!(
+            LegacyConfig::parse("address-pools:\n-\n"),
+            Err(LegacyError::Unnamed(1))
+        );
+        assert_eq!(
+            LegacyConfig::parse(&pool("addresses: null")),
+            Err(LegacyError::Empty("a".to_string()))
+        );
+    }
+
+    #[test]
+    fn quoted_booleans_tagged_keys_and_long_numbers_are_accepted() {
+        let pools = pool("!a protocol: bgp, addresses: [10.0.0.0/24], auto-assign: 'false'");
+        let text = format!("{pools}peers: [{{password: 100000000000000000000}}]\n");
+        assert!(!LegacyConfig::parse(&text).unwrap().pools[0].auto_assign());
     }
 }

@@ -82,8 +82,11 @@ fn jhash(key: &[u8], seed: u32) -> u32 {
     let start = 0xdead_beef_u32.wrapping_add(length).wrapping_add(seed);
     let mut state = [start; 3];
     let words: Vec<u32> = key
-        .chunks_exact(4)
-        .map(|word| u32::from_ne_bytes([word[0], word[1], word[2], word[3]]))
+        .as_chunks()
+        .0
+        .iter()
+        .copied()
+        .map(u32::from_ne_bytes)
         .collect();
 
     let mut rounds = words.chunks(3).peekable();

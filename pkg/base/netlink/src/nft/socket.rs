@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use netlink_packet_core::{NLM_F_DUMP, NLMSG_ERROR};
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
+use netlink_packet_core::NLM_F_DUMP;
 use nix::errno::Errno;
 
 use super::batch::{self, Batch, MESSAGE_HEADER, Message, SUBSYSTEM, request};
 use super::support::suggests_missing_option;
 use super::uapi::*;
 use crate::attr::Reader;
-use crate::exchange::{Exchange, Failure, RawMessage, detail_suffix, messages};
+use crate::exchange::{Exchange, Failure, NLMSG_ERROR, RawMessage, detail_suffix, messages};
 use crate::kernel_option::SEE_CHECK;
 
 /// The maximum number of attempts at an interrupted dump or a busy commit.

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 
 use super::batch::{MESSAGE_HEADER, SUBSYSTEM};
 use super::object::Table;

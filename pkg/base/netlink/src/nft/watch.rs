@@ -2,7 +2,7 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 
 use super::batch::{MESSAGE_HEADER, SUBSYSTEM};
 use super::object::Table;

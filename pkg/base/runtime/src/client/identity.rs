@@ -9,7 +9,6 @@ use base64::engine::general_purpose::STANDARD;
 use kube::config::{AuthInfo, Kubeconfig};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::ring;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -64,7 +63,7 @@ fn certified_key(user: &AuthInfo) -> Option<Arc<CertifiedKey>> {
         .ok()?;
     let key = PrivateKeyDer::from_pem_slice(&key).ok()?;
 
-    CertifiedKey::from_der(chain, key, &ring::default_provider())
+    CertifiedKey::from_der(chain, key, &svcnet_tls::ring_provider())
         .ok()
         .map(Arc::new)
 }

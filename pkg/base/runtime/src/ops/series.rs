@@ -143,7 +143,7 @@ impl Series {
         // This never fails, because the closure always returns a new value.
         _ = self
             .value
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |bits| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |bits| {
                 Some((f64::from_bits(bits) + amount).to_bits())
             });
     }

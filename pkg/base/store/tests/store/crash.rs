@@ -46,7 +46,7 @@ fn child_writes_until_it_is_killed() {
 async fn write(store: Store, writer: u64) {
     let collection = store.collection("services").unwrap();
     let leases = store.collection("leases").unwrap();
-    for iteration in 0_u64.. {
+    for iteration in 0..u64::MAX {
         let name = format!("w{writer}-{}", (iteration * 7) % NAMES);
         let key = Key::new(collection, "default", &name);
         let expect = store.get(&key).map(|e| e.revision);

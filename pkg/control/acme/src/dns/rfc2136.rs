@@ -65,8 +65,9 @@ impl Rfc2136 {
             parse_name(&record.name).map_err(|error| Error::new(Cause::DnsRefused, error.to_string()))?;
         let zone = self.zone(&name).await?;
 
-        let data = RData::TXT(TXT::new(vec![record.value.clone()]));
-        let mut change = rr::Record::from_rdata(name, ttl, data);
+        let text = TXT::try_from(record.value.clone())
+            .map_err(|error| Error::new(Cause::DnsRefused, error.to_string()))?;
+        let mut change = rr::Record::from_rdata(name, ttl, RData::TXT(text));
         change.dns_class = class;
 
         // An update has the zone in place of the question, and the changes in place of the authorities.

@@ -11,7 +11,6 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
-use rustls::crypto::ring;
 use rustls::server::ServerConfig;
 use sha2::{Digest as _, Sha256};
 use socket2::{SockRef, TcpKeepalive};
@@ -107,7 +106,7 @@ pub(crate) fn tls_config(
     authority: &Arc<Authority>,
     serving: Arc<Serving>,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(svcnet_tls::ring_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(authority.client_verifier()?)

@@ -283,7 +283,7 @@ async fn a_second_host_with_the_name_of_a_running_node_is_refused() {
     join_as(&server.url, &token, "vm", &rebooted).await.unwrap();
 
     let renewing = async {
-        for second in 1.. {
+        for second in 1..u32::MAX {
             let lease_path = format!("{leases}/vm");
             let stored = node.send(Method::GET, &lease_path, "", &Value::Null).await.body;
             let mut renewed = node_lease(&first, second);

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::harness::{TIMEOUT, TestServer};
 
 async fn client(server: &TestServer, kubeconfig: &str) -> kube::Client {
-    _ = rustls::crypto::ring::default_provider().install_default();
+    _ = svcnet_tls::ring_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(server.path(kubeconfig)).unwrap();
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await;
     let mut config = config.unwrap();

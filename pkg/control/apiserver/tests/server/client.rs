@@ -64,7 +64,7 @@ impl Client {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(ca).unwrap();
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(svcnet_tls::ring_provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

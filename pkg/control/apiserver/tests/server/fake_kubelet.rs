@@ -43,7 +43,7 @@ impl FakeKubelet {
     }
 
     pub async fn start_with(server: &TestServer, pem: &str, key: &rcgen::KeyPair) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(svcnet_tls::ring_provider());
 
         let authority = std::fs::read(server.path("data/pki/ca.crt")).unwrap();
         let mut roots = rustls::RootCertStore::empty();

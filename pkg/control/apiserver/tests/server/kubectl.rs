@@ -312,7 +312,7 @@ async fn waiting_and_watching() {
 
     // `--watch-only` prints nothing when it starts, so it may have missed every change so far.
     let updates = async {
-        for count in 0.. {
+        for count in 0..u32::MAX {
             let annotation = format!("touched={count}");
             server
                 .kubectl(&["annotate", "--overwrite", "pod", "web", &annotation])

@@ -67,6 +67,10 @@ impl Collector<'_> {
 
     /// Queries the node's arbiter. On failure, returns the unchecked step, or `None` if the agent does not
     /// respond at all, which other steps report.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the size does not matter beside a request to an agent"
+    )]
     async fn query_arbiter(&self, target: &NodePort<'_>) -> Result<PortConflicts, Option<Check>> {
         let NodePort { node, port, .. } = *target;
         if self.status(node).await.is_err() {

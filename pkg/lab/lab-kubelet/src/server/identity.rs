@@ -9,7 +9,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kube::config::{AuthInfo, Config, KubeConfigOptions};
 use rustls::RootCertStore;
-use rustls::crypto::ring;
 use rustls::server::{NoServerSessionStorage, ServerConfig, WebPkiClientVerifier};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -61,7 +60,7 @@ async fn server_config(path: &Path) -> anyhow::Result<Arc<ServerConfig>> {
     }
 
     let (certificates, key) = pair(&config.auth_info)?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(svcnet_tls::ring_provider());
     let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .allow_unauthenticated()
         .build()?;

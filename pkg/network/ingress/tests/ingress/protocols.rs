@@ -457,7 +457,7 @@ pub(crate) fn switch_and_echo(mut stream: TcpStream) {
 
 /// The first message of a TLS client.
 fn client_hello(host: &str) -> Vec<u8> {
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = svcnet_tls::ring_provider();
     let config = rustls::ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
         .unwrap()

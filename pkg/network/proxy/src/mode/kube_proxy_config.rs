@@ -92,7 +92,7 @@ fn non_blank(text: Option<&str>) -> Option<&str> {
 
 impl KubeProxyConfig {
     pub(crate) fn parse(text: &str) -> Result<Self, Error> {
-        let file: Option<File> = serde_saphyr::from_str(text)
+        let file: Option<File> = serde_saphyr::from_str_with_options(text, svcnet_text::yaml::options())
             .map_err(|error| Error::Yaml(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)))?;
         let file = file.unwrap_or_default();
 
@@ -229,5 +229,11 @@ nodePortAddresses: null
             KubeProxyConfig::text(&ConfigMap::default()),
             Err(Error::NoKey)
         ));
+    }
+
+    #[test]
+    fn quoted_booleans_and_tagged_keys_are_accepted() {
+        let config = KubeProxyConfig::parse("!a ipvs: {strictARP: 'true'}").unwrap();
+        assert_eq!(config.strict_arp, Some(true));
     }
 }

@@ -107,8 +107,8 @@ fn socket(line: &str) -> Option<(SocketAddr, &str)> {
         Ipv4Addr::from(address_word(ip, 0)?).into()
     } else {
         let mut bytes = [0; 16];
-        for (index, chunk) in bytes.chunks_exact_mut(4).enumerate() {
-            chunk.copy_from_slice(&address_word(ip, index)?);
+        for (index, chunk) in bytes.as_chunks_mut().0.iter_mut().enumerate() {
+            *chunk = address_word(ip, index)?;
         }
         Ipv6Addr::from(bytes).into()
     };

@@ -222,7 +222,7 @@ impl Authority {
         let mut roots = RootCertStore::empty();
         roots.add(self.der.clone())?;
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(svcnet_tls::ring_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .allow_unauthenticated()
             .build()

@@ -12,7 +12,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ED25519,
 };
-use rustls::crypto::ring::default_provider;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
@@ -53,8 +52,8 @@ impl FrontProxy {
 
         let chain = vec![certificate.der().clone()];
         let client_key = PrivatePkcs8KeyDer::from(client_key.serialize_der());
-        let client =
-            CertifiedKey::from_der(chain, client_key.into(), &default_provider()).context(CREATE_FAILED)?;
+        let client = CertifiedKey::from_der(chain, client_key.into(), &svcnet_tls::ring_provider())
+            .context(CREATE_FAILED)?;
 
         Ok(Self {
             pem,

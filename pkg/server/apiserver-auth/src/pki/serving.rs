@@ -9,7 +9,6 @@ use anyhow::{Context as _, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, SanType};
-use rustls::crypto::ring;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
@@ -161,7 +160,7 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
 
     // Joining nodes know the CA only by its hash: they need its certificate.
     let chain = vec![leaf, authority.der().clone()];
-    CertifiedKey::from_der(chain, key, &ring::default_provider())
+    CertifiedKey::from_der(chain, key, &svcnet_tls::ring_provider())
         .map_err(|_| invalid_file(&key_path, "key that matches serving.crt"))
 }
 

@@ -38,7 +38,7 @@ impl Extensions {
         let names = ["127.0.0.1", "remote.default.svc"].map(String::from);
         let certified = rcgen::generate_simple_self_signed(names)?;
         let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-        let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let tls = ServerConfig::builder_with_provider(Arc::new(svcnet_tls::ring_provider()))
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(vec![certified.cert.der().clone()], key)?;

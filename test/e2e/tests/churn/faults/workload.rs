@@ -97,12 +97,11 @@ impl Workload {
                 .unwrap();
         }
 
-        let mut tls =
-            rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_root_certificates(roots)
-                .with_no_client_auth();
+        let mut tls = rustls::ClientConfig::builder_with_provider(svcnet_tls::ring_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         // A resumed session would not show the certificate.
         tls.resumption = rustls::client::Resumption::disabled();
 

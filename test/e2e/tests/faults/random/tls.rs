@@ -64,7 +64,7 @@ impl Authority {
             roots.add(issuer.unwrap().unwrap()).unwrap();
         }
 
-        let mut config = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        let mut config = ClientConfig::builder_with_provider(svcnet_tls::ring_provider().into())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

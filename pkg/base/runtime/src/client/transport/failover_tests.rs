@@ -10,7 +10,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -56,7 +55,7 @@ struct Server {
 impl Server {
     async fn start(name: &'static str) -> Self {
         let pair = rcgen::generate_simple_self_signed(["api.test".to_string()]).unwrap();
-        let mut tls = ServerConfig::builder_with_provider(ring::default_provider().into())
+        let mut tls = ServerConfig::builder_with_provider(svcnet_tls::ring_provider().into())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

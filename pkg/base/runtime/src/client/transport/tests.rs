@@ -12,7 +12,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use rustls::ServerConfig;
-use rustls::crypto::ring;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -34,7 +33,7 @@ type Requests = Arc<Mutex<Vec<RecordedRequest>>>;
 /// Starts a server with endless responses, and returns a client whose kubeconfig has these `user` fields.
 async fn client(protocol: &str, user: &str) -> (kube::Client, Requests) {
     let pair = rcgen::generate_simple_self_signed(["api.test".to_string()]).unwrap();
-    let mut tls = ServerConfig::builder_with_provider(ring::default_provider().into())
+    let mut tls = ServerConfig::builder_with_provider(svcnet_tls::ring_provider().into())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

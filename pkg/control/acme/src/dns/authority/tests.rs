@@ -20,7 +20,7 @@ fn alias(owner: &str, target: &str) -> Record {
 }
 
 fn text(value: &str) -> Record {
-    record(CHALLENGE, RData::TXT(TXT::new(vec![value.to_string()])))
+    record(CHALLENGE, RData::TXT(TXT::try_from(value.to_string()).unwrap()))
 }
 
 /// Starts a name server on loopback, which answers with all records of the queried name.

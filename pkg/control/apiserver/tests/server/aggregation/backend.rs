@@ -32,7 +32,7 @@ pub struct Backend {
 
 impl Backend {
     pub async fn start(server: &TestServer) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(svcnet_tls::ring_provider());
         let published = server.get(AUTHENTICATION).await.body;
         let ca = published["data"]["requestheader-client-ca-file"]
             .as_str()

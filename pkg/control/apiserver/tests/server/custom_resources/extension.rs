@@ -39,7 +39,7 @@ struct Storage {
 pub(super) async fn start(server: &TestServer) {
     let certified = rcgen::generate_simple_self_signed(["backend.default.svc".to_string()]).unwrap();
     let key = PrivateKeyDer::from_pem_slice(certified.signing_key.serialize_pem().as_bytes()).unwrap();
-    let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let tls = ServerConfig::builder_with_provider(Arc::new(svcnet_tls::ring_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -78,7 +78,7 @@ impl Mock {
             ServingCertificate::Ca => vec![root.der().clone()],
         };
 
-        let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let tls = ServerConfig::builder_with_provider(Arc::new(svcnet_tls::ring_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -17,7 +17,6 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls::crypto::ring::default_provider;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::event_loop::{Next, Peer, Protocol};
@@ -96,7 +95,7 @@ fn tls_config() -> anyhow::Result<ServerConfig> {
     let key = rcgen::KeyPair::generate()?;
     let chain = vec![params.self_signed(&key)?.into()];
 
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(svcnet_tls::ring_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, key.into())?;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use http::StatusCode;
 use rustls::ClientConfig;
-use rustls::crypto::ring;
 use serde_json::{Value, json};
 use svcnet_apiserver::{ApiServer, Limits};
 use svcnet_runtime::any_certificate;
@@ -406,12 +405,12 @@ async fn client_config(kubeconfig: &Path) -> ClientConfig {
 
     let (certificates, key) = super::super::identity::pair(&config.auth_info).unwrap();
 
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(svcnet_tls::ring_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(any_certificate::AnyCertificate::new(Arc::new(
-            ring::default_provider(),
+            svcnet_tls::ring_provider(),
         ))))
         .with_client_auth_cert(certificates, key)
         .unwrap()

@@ -20,7 +20,7 @@ impl Fixture {
     async fn new(name: &str) -> Self {
         let issued = rcgen::generate_simple_self_signed(["dns.test".to_string()]).unwrap();
         let key = issued.signing_key.serialize_der().try_into().unwrap();
-        let config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        let config = ServerConfig::builder_with_provider(svcnet_tls::ring_provider().into())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -105,7 +105,7 @@ fn the_most_specific_name_gets_a_tls_connection() {
 
 /// The first bytes of a TLS client with this server name.
 fn client_hello(name: &str) -> Vec<u8> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(svcnet_tls::ring_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -7,7 +7,6 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
 use kube::api::DynamicObject;
-use rustls::crypto::ring::default_provider;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
@@ -404,7 +403,7 @@ pub(super) fn served_over_tls(server_name: &str) -> Outcome {
 /// Starts an HTTPS server that responds with `tls:SERVER_NAME`. With an authority, it requires a client
 /// certificate that the authority has signed.
 pub(super) fn tls_pod(address: &str, issued: &IssuedCertificate, authority: Option<&str>) {
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(svcnet_tls::ring_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().unwrap();
 
