@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 
 pub(crate) use self::frames::{FrameKind, ReceivedFrame};
+use crate::config::DEFAULT_TIMEOUT;
 use crate::desired::{Desired, Links, NotAnnounced};
 use crate::earliest;
 use crate::links::{AnnouncingLink, selected};
@@ -297,6 +298,7 @@ impl Core {
         self.seen_arrivals = self.membership.arrivals();
         if has_arrival {
             self.announced.announce_again(now);
+            self.announced.set_undelayed(self.reclaimable(now));
         }
 
         // Peers return one by one when a partition heals, and a later one may be the real holder. The wait is
@@ -312,6 +314,16 @@ impl Core {
             unchanged => unchanged,
         };
         self.announced.delay_announcements(wait);
+    }
+
+    /// The addresses that this node held before an outage so short that no peer can have kept them.
+    fn reclaimable(&self, now: Instant) -> BTreeSet<IpAddr> {
+        let silence = self.membership.longest_silence(now, self.had_majority_at);
+        // Peers may have a shorter timeout than this node.
+        if silence.is_none_or(|silence| silence >= DEFAULT_TIMEOUT + INTERIM_PERIOD) {
+            return BTreeSet::new();
+        }
+        &self.elected - self.ownership.takeovers()
     }
 
     /// Updates this node's candidacies, and claims or releases addresses according to the elections.

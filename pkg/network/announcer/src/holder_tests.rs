@@ -129,23 +129,104 @@ fn a_node_that_has_started_during_a_partition_waits_for_a_late_holder() {
 
 #[test]
 fn a_dead_node_does_not_keep_clients_from_a_returning_holder() {
-    // Whether the node has died before the partition or with it, and how long clients may have to wait.
-    for (dead_for, wait) in [(6000, 300), (0, 2000)] {
+    // The node has died before the partition, or with it.
+    for dead_for in [6000, 0] {
         let all = addresses(24);
         let mut segment = cluster(5, &all);
 
         segment.kill(4);
         segment.run_with_client(dead_for);
+        let before = cached(&segment);
         segment.cut(0, false);
         segment.run_with_client(1500);
         assert!(!cached(&segment).contains(&0));
 
         segment.heal(0);
-        segment.run_with_client(wait);
+        segment.run_with_client(300);
         let owners = segment.all_owners(&all);
         assert!(owners.contains(&0));
-        assert_eq!(cached(&segment), owners, "dead for {dead_for} ms");
+        for (index, cached) in cached(&segment).into_iter().enumerate() {
+            if before[index] == 0 {
+                assert_eq!(cached, 0, "dead for {dead_for} ms");
+            }
+        }
+
+        segment.run_with_client(1700);
+        assert_eq!(
+            cached(&segment),
+            segment.all_owners(&all),
+            "dead for {dead_for} ms"
+        );
     }
+}
+
+#[test]
+fn a_holder_that_never_hears_a_majority_gets_its_clients_back_at_once() {
+    let all = addresses(24);
+    let mut segment = Segment::new(5, &all);
+    (2..5).for_each(|host| segment.kill(host));
+    segment.run_with_client(10_000);
+    let before = cached(&segment);
+    assert!(before.contains(&0));
+
+    segment.cut(0, false);
+    segment.run_with_client(1500);
+    assert!(!cached(&segment).contains(&0));
+
+    segment.heal(0);
+    segment.run_with_client(300);
+    assert_eq!(cached(&segment), before);
+}
+
+#[test]
+fn after_a_brief_outage_only_the_addresses_of_a_late_peer_wait() {
+    let all = addresses(24);
+    let mut segment = cluster(3, &all);
+    segment.run_with_client(6000);
+    let before = cached(&segment);
+
+    segment.cut(0, false);
+    segment.run_with_client(1500);
+    segment.heal(0);
+    segment.unresolved.insert((1, 0));
+    segment.log.clear();
+    segment.run_with_client(1200);
+
+    for (address, holder) in all.iter().zip(before) {
+        let is_announced = segment.log.iter().any(|entry| {
+            entry.host == 0
+                && matches!(entry.operation, Operation::Announce(slot) if slot.address == *address)
+        });
+        assert_eq!(is_announced, holder == 0, "{address}");
+    }
+}
+
+#[test]
+fn a_brief_outage_at_the_end_of_a_long_partition_does_not_lift_the_wait() {
+    let all = addresses(24);
+    let mut segment = cluster(5, &all);
+
+    let across = (0..2).flat_map(|near| (2..5).flat_map(move |far| [(near, far), (far, near)]));
+    segment.cut(0, false);
+    segment.cut(1, false);
+    segment.run_with_client(10_000);
+    // Only the two isolated nodes hear each other, with an interruption.
+    segment.unresolved = across.collect();
+    for host in 2..5 {
+        segment.cut(host, false);
+    }
+    segment.heal(0);
+    segment.heal(1);
+    segment.run(Duration::from_secs(8));
+    segment.cut(1, false);
+    segment.run(Duration::from_secs(1));
+
+    (1..5).for_each(|host| segment.heal(host));
+    segment.log.clear();
+    segment.run(Duration::from_millis(400));
+
+    let mut own = segment.log.iter().filter(|entry| entry.host == 0);
+    assert!(!own.any(|entry| matches!(entry.operation, Operation::Announce(_))));
 }
 
 #[test]

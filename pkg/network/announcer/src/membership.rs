@@ -88,6 +88,8 @@ pub(crate) struct Membership {
     uses_idle_interval: bool,
     changes: u64,
     arrivals: u64,
+    /// How long the peer that came up last had been silent. `None` if it had never been up.
+    last_silence: Option<Duration>,
 }
 
 impl Membership {
@@ -113,6 +115,7 @@ impl Membership {
             uses_idle_interval: false,
             changes: 0,
             arrivals: 0,
+            last_silence: None,
         }
     }
 
@@ -152,8 +155,26 @@ impl Membership {
             .values()
             .filter(|peer| !peer.alive || peer.is_returning)
             .filter_map(|peer| peer.state.as_ref())
-            // The peers behind one partition expire one after another.
-            .any(|state| self.expiry(state) + self.timing.timeout >= time)
+            .any(|state| self.was_up_at(state, time))
+    }
+
+    fn was_up_at(&self, state: &PeerState, time: Instant) -> bool {
+        // The peers behind one partition expire one after another.
+        self.expiry(state) + self.timing.timeout >= time
+    }
+
+    /// The longest silence among the peer that came up last, and those that are down but were up at about
+    /// `since`, or else ever. `None` if the former had never been up.
+    pub(crate) fn longest_silence(&self, now: Instant, since: Option<Instant>) -> Option<Duration> {
+        let longest = self
+            .peers
+            .values()
+            .filter(|peer| !peer.alive)
+            .filter_map(|peer| peer.state.as_ref())
+            .filter(|state| since.is_none_or(|time| self.was_up_at(state, time)))
+            .map(|state| now.saturating_duration_since(state.at))
+            .fold(self.last_silence?, Duration::max);
+        Some(longest)
     }
 
     pub(crate) fn alive(&self) -> impl Iterator<Item = &str> {
@@ -364,6 +385,11 @@ impl Membership {
     }
 
     fn receive_heartbeat(&mut self, node: &str, state: PeerState) {
+        if let Some(peer) = self.peers.get(node).filter(|peer| !peer.alive) {
+            let before = peer.state.as_ref();
+            self.last_silence = before.map(|before| state.at.saturating_duration_since(before.at));
+        }
+
         let is_ready = self.is_ready(node);
         let Some(peer) = self.peers.get_mut(node) else {
             return;

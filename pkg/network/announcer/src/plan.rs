@@ -106,6 +106,8 @@ pub(crate) struct AnnouncedAddresses {
     not_before: Option<Instant>,
     /// No announcement is sent before this time.
     quiet_until: Option<Instant>,
+    /// The addresses to which `quiet_until` does not apply.
+    undelayed: BTreeSet<IpAddr>,
 }
 
 #[derive(Debug)]
@@ -168,6 +170,7 @@ impl AnnouncedAddresses {
             has_majority: false,
             not_before: None,
             quiet_until: None,
+            undelayed: BTreeSet::new(),
         }
     }
 
@@ -204,6 +207,10 @@ impl AnnouncedAddresses {
 
     pub(crate) fn delay_announcements(&mut self, until: Option<Instant>) {
         self.quiet_until = until;
+    }
+
+    pub(crate) fn set_undelayed(&mut self, addresses: BTreeSet<IpAddr>) {
+        self.undelayed = addresses;
     }
 
     /// Whether this node answers for the address on the link.
@@ -387,7 +394,11 @@ impl AnnouncedAddresses {
                 Some(now + PROBE_WAIT)
             }
 
-            ClaimState::Owned { .. } if self.quiet_until.is_some_and(|at| now < at) => self.quiet_until,
+            ClaimState::Owned { .. }
+                if self.quiet_until.is_some_and(|at| now < at) && !self.undelayed.contains(&slot.address) =>
+            {
+                self.quiet_until
+            }
             ClaimState::Owned { remaining } => {
                 *remaining = remaining.saturating_sub(1);
                 operations.push(Operation::Announce(slot));
