@@ -83,9 +83,10 @@ pub fn binary() -> PathBuf {
     }
 
     let test_executable = std::env::current_exe().unwrap_or_default();
+    // Cargo puts a test into PROFILE/build/PACKAGE/HASH/out.
     let path = test_executable
-        .parent()
-        .and_then(|deps| deps.parent())
+        .ancestors()
+        .nth(5)
         .map(|dir| dir.join("svcnet"))
         .unwrap_or_default();
     assert!(
