@@ -10,7 +10,7 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use ipnet::IpNet;
 use svcnet_api::names;
-use svcnet_api::types::{CidrList, NodeIps, ObjectKey, nth_host};
+use svcnet_api::types::{CidrList, NodeIps, ObjectKey, legacy, nth_host};
 use svcnet_api::wellknown::{
     DEFAULT_CLUSTER_CIDR, DEFAULT_CLUSTER_DOMAIN, DEFAULT_DATA_DIR, DEFAULT_RUN_DIR, DEFAULT_SERVICE_CIDR,
 };
@@ -51,8 +51,7 @@ pub(crate) fn parse_list_with<T>(
 }
 
 pub(crate) fn parse_network(text: &str) -> anyhow::Result<IpNet> {
-    text.parse()
-        .map_err(|_| anyhow!("{text:?} is not a network like 192.0.2.0/24"))
+    legacy::configured_network(text).ok_or_else(|| anyhow!("{text:?} is not a network like 192.0.2.0/24"))
 }
 
 /// Parses `NAMESPACE/NAME`.

@@ -39,12 +39,12 @@ impl KubeApiserver {
         let etcd = Etcd::start().await;
         let port = port::reserve()?;
 
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         fs::write(etcd.file("accounts.key"), key.serialize_pem())?;
         fs::write(etcd.file("accounts.pub"), key.public_key_pem())?;
 
         // It serves with etcd's certificate, and the administrator authenticates with a token.
-        let token = rcgen::KeyPair::generate()?
+        let token = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?
             .public_key_raw()
             .iter()
             .map(|byte| format!("{byte:02x}"))

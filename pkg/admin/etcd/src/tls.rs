@@ -33,7 +33,7 @@ pub(crate) struct Authority {
 impl Authority {
     pub(crate) fn generate() -> anyhow::Result<Self> {
         let now = unix_time();
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(&format!("svcnet-etcd-ca@{now}"), expiry(now, CA_LIFETIME_SECONDS));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages.push(KeyUsagePurpose::KeyCertSign);
@@ -164,7 +164,7 @@ fn read_or_create_key(path: &Path) -> anyhow::Result<KeyPair> {
         return Ok(key);
     }
 
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     write(path, &key.serialize_pem())?;
     Ok(key)
 }

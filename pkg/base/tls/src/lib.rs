@@ -5,6 +5,7 @@
 //! `Trust` can disable that proof.
 
 mod ecdsa;
+mod key_exchange;
 mod signature;
 mod trust;
 mod verifier;
@@ -17,6 +18,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, Error, InconsistentKeys};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+pub use crate::key_exchange::KeyExchange;
 pub use crate::trust::{Trust, Unverified, system_roots, verify_chain};
 pub use crate::verifier::Verifier;
 
@@ -26,13 +28,17 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(provider)
 });
 
-/// Returns ring's provider unchanged. It offers no post-quantum key exchange.
+/// Returns ring's provider, with which clients prefer X25519. It offers no post-quantum key exchange.
 #[expect(
     deprecated,
     reason = "the alternative, aws-lc-rs, would be a second cryptographic library"
 )]
 pub fn ring_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider
+        .kx_groups
+        .sort_by_key(|group| !key_exchange::is_fast(group.name()));
+    provider
 }
 
 /// Returns ring's provider, extended to verify ECDSA signatures with P-521 or SHA-512.

@@ -66,7 +66,7 @@ pub fn request_headers(protocol: &str) -> HeaderMap {
 
     headers
         .into_iter()
-        .filter_map(|(name, text)| Some((name, HeaderValue::from_str(text).ok()?)))
+        .filter_map(|(name, text)| Some((name, HeaderValue::from_bytes(text.as_bytes()).ok()?)))
         .collect()
 }
 
@@ -92,10 +92,10 @@ impl Handshake {
         headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
 
-        if let Ok(accept) = HeaderValue::from_str(&self.accept) {
+        if let Ok(accept) = HeaderValue::from_bytes(self.accept.as_bytes()) {
             headers.insert(ACCEPT, accept);
         }
-        if let Some(Ok(protocol)) = protocol.map(HeaderValue::from_str) {
+        if let Some(Ok(protocol)) = protocol.map(|name| HeaderValue::from_bytes(name.as_bytes())) {
             headers.insert(PROTOCOL, protocol);
         }
         headers

@@ -254,6 +254,6 @@ fn signing_request(hosts: &Hosts) -> Result<(rcgen::CertificateSigningRequest, S
     let mut parameters = rcgen::CertificateParams::new(names)?;
     parameters.distinguished_name = rcgen::DistinguishedName::new();
 
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     Ok((parameters.serialize_request(&key)?, key.serialize_pem()))
 }

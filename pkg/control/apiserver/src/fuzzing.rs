@@ -281,7 +281,7 @@ impl Bench {
             );
         }
 
-        let accept = HeaderValue::from_str(split_line(accept).0).ok();
+        let accept = HeaderValue::from_bytes(split_line(accept).0.as_bytes()).ok();
         if let Ok(uri) = uri.parse::<Uri>() {
             let anonymous = self.get(uri.clone(), accept.clone(), User::anonymous()).status();
             assert!(
@@ -317,7 +317,10 @@ impl Bench {
 
         let mut headers = HeaderMap::new();
         for (name, value) in head.lines().filter_map(|line| line.split_once(": ")) {
-            if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), HeaderValue::from_str(value)) {
+            if let (Ok(name), Ok(value)) = (
+                name.parse::<HeaderName>(),
+                HeaderValue::from_bytes(value.as_bytes()),
+            ) {
                 headers.append(name, value);
             }
         }

@@ -54,7 +54,6 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
-use rustls::ServerConfig;
 pub use svcnet_apiserver_auth::IngressSecrets;
 pub use svcnet_apiserver_auth::pki::DEFAULT_CERTIFICATE_LIFETIME;
 use svcnet_apiserver_auth::{self as auth, pki};
@@ -114,7 +113,7 @@ pub struct ApiServer {
     server: Arc<Server>,
     listeners: Vec<TcpListener>,
     plain: Option<TcpListener>,
-    tls: Arc<ServerConfig>,
+    tls: connections::TlsAcceptor,
     kubeconfigs: Kubeconfigs,
     plain_address: Option<SocketAddr>,
 }
@@ -183,7 +182,7 @@ impl ApiServer {
         server.tokens.share().await.context(DATASTORE_WRITE_FAILED)?;
         keys::start(&server).await;
 
-        let tls = connections::tls_config(&server.authority, server.serving.clone())
+        let tls = connections::TlsAcceptor::new(&server.authority, server.serving.clone())
             .context("cannot serve with the certificate")?;
         let kubeconfigs = Kubeconfigs {
             admin: server.config.admin_kubeconfig.clone(),

@@ -106,9 +106,11 @@ fn measure_in_namespace(plan: &Plan) -> Result<()> {
 
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
-    let pair = rcgen::generate_simple_self_signed([HOST.to_string()])?;
-    let certificate = pair.cert.pem();
-    let key = pair.signing_key.serialize_pem();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+    let certificate = rcgen::CertificateParams::new([HOST.to_string()])?
+        .self_signed(&key)?
+        .pem();
+    let key = key.serialize_pem();
     load::write_files(directory)?;
 
     // The proxies get a core of their own. Otherwise their cost and latency depend on whether the scheduler

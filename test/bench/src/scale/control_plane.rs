@@ -85,7 +85,7 @@ impl ControlPlane {
 
     pub(super) async fn kubernetes() -> Result<Self> {
         let directory = tempfile::tempdir()?;
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = directory.path().join("ca.crt");
@@ -168,7 +168,7 @@ impl ControlPlane {
         let ca_key = KeyPair::from_pem(&fs::read_to_string(self.client_ca.join("ca.key"))?)?;
         let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(self.client_ca.join("ca.crt"))?, ca_key)?;
 
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let subject = &mut params.distinguished_name;

@@ -70,7 +70,10 @@ pub async fn open(
     roots: &Arc<RootCertStore>,
 ) -> Result<Box<dyn Stream>, OpenError> {
     let url = request.uri().clone();
-    let Some(Ok(authority)) = url.authority().map(|text| HeaderValue::from_str(text.as_str())) else {
+    let Some(Ok(authority)) = url
+        .authority()
+        .map(|text| HeaderValue::from_bytes(text.as_str().as_bytes()))
+    else {
         return Err(OpenError::Permanent("the URL has no host".to_string()));
     };
     request.headers_mut().insert(HOST, authority);

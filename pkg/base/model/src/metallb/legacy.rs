@@ -199,8 +199,9 @@ impl ConfigFile {
         match parse(text) {
             Ok(file) => Ok(file.unwrap_or_default()),
             // YAML forbids tabs in indentation, but editors insert them. The message refers to the original
-            // text. Only `peers`, which is untyped, needs normalized numbers.
-            Err(error) => parse(&yaml::normalize(&expand_tabs(text)))
+            // text. Only `peers`, which is untyped, needs normalized numbers, and names must not change.
+            Err(error) => parse(&expand_tabs(text))
+                .or_else(|_| parse(&yaml::normalize(&expand_tabs(text))))
                 .map(Option::unwrap_or_default)
                 .map_err(|_| LegacyError::Yaml(error.without_snippet().to_string())),
         }
@@ -364,6 +365,13 @@ mod tests {
             let error = LegacyConfig::parse(&text).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn a_numeric_name_keeps_its_spelling_in_a_file_with_tabs() {
+        let text = "address-pools:\n\t- name: 08\n\t  protocol: layer2\n\t  addresses: [10.0.0.0/24]\n";
+        let config = LegacyConfig::parse(text).unwrap();
+        assert_eq!(config.pools[0].metadata.name.as_deref(), Some("08"));
     }
 
     #[test]

@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
+use crate::types::legacy;
+
 /// Addresses of one family, including both ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AddressRange {
@@ -106,10 +108,8 @@ impl FromStr for AddressRange {
 
     fn from_str(item: &str) -> Result<Self, RangeError> {
         let Some((start, end)) = item.split_once('-') else {
-            let net: IpNet = item
-                .trim()
-                .parse()
-                .map_err(|_| RangeError::Cidr(item.to_string()))?;
+            let net =
+                legacy::configured_network(item.trim()).ok_or_else(|| RangeError::Cidr(item.to_string()))?;
             return Ok(Self::from(net));
         };
 
@@ -164,6 +164,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn the_octets_of_a_network_may_have_leading_zeros() {
+        let range: AddressRange = "192.168.010.0/24".parse().unwrap();
+        assert_eq!(range, "192.168.10.0/24".parse().unwrap());
+    }
 
     #[test]
     fn networks_and_ranges_parse() {

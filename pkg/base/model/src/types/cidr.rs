@@ -44,10 +44,8 @@ macro_rules! cidr {
             type Err = ParseError;
 
             fn from_str(text: &str) -> Result<Self, ParseError> {
-                let net: IpNet = text
-                    .trim()
-                    .parse()
-                    .map_err(|_| ParseError::new(text, $expected))?;
+                let net = super::legacy::configured_network(text.trim())
+                    .ok_or_else(|| ParseError::new(text, $expected))?;
                 Self::try_from(net).map_err(|_| ParseError {
                     value: text.to_string(),
                     expected: format!(

@@ -36,6 +36,12 @@ pub fn network(text: &str) -> Option<IpNet> {
     }
 }
 
+/// A network in a setting, where octets may have leading zeros. Unlike [`network`], this leaves an IPv4-mapped
+/// network as IPv6.
+pub fn configured_network(text: &str) -> Option<IpNet> {
+    text.parse().ok().or_else(|| network(text))
+}
+
 /// Removes leading zeros from octets.
 fn normalize_octets(text: &str) -> Cow<'_, str> {
     // An IPv6 address may end with octets.

@@ -66,10 +66,11 @@ fn read(path: &Path) -> Result<HeaderValue, Error> {
     }
 
     check_token(FIELD, token)?;
-    let mut header = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| Error::Field {
-        field: FIELD,
-        why: "is not a token",
-    })?;
+    let mut header =
+        HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()).map_err(|_| Error::Field {
+            field: FIELD,
+            why: "is not a token",
+        })?;
     header.set_sensitive(true);
     Ok(header)
 }

@@ -224,7 +224,7 @@ pub async fn join_as(
 
 /// Creates a key and a certificate request for a node.
 pub(crate) fn generate_key_and_csr(node: &str) -> Result<(rcgen::KeyPair, String), rcgen::Error> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
 
     let mut request = rcgen::CertificateParams::default();
     let name = &mut request.distinguished_name;
@@ -256,7 +256,10 @@ fn join_url(server: &str) -> Option<String> {
 async fn post(server: &str, token: &JoinToken, body: String) -> Result<Bytes, JoinError> {
     let url = join_url(server).ok_or_else(|| JoinError::Url(server.to_string()))?;
     let request = http::Request::post(url)
-        .header(header::AUTHORIZATION, format!("Bearer {}", token.text))
+        .header(
+            header::AUTHORIZATION,
+            format!("Bearer {}", token.text).into_bytes(),
+        )
         .header(header::CONTENT_TYPE, "application/json")
         .body(Body::from(body.into_bytes()))
         .map_err(|_| JoinError::Url(server.to_string()))?;

@@ -90,7 +90,7 @@ impl Cloudflare {
     pub(super) fn parse(secret: &Secret) -> anyhow::Result<Self> {
         let token = secret.text("api-token");
         ensure!(!token.is_empty(), "api-token is missing");
-        let authorization = HeaderValue::from_str(&format!("Bearer {token}"))
+        let authorization = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes())
             .ok()
             .context("api-token has invalid characters")?;
 

@@ -48,7 +48,7 @@ impl Httpreq {
         let mut authorization = None;
         if !username.is_empty() {
             let encoded = STANDARD.encode(format!("{username}:{password}"));
-            authorization = Some(HeaderValue::from_str(&format!("Basic {encoded}"))?);
+            authorization = Some(HeaderValue::from_bytes(format!("Basic {encoded}").as_bytes())?);
         }
 
         let api = Api::new(secret, "endpoint", &secret.text("endpoint"), authorization)?;

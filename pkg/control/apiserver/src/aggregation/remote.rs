@@ -132,7 +132,8 @@ impl Remote {
         mut request: Request<Body>,
         reuse: Reuse,
     ) -> Result<Response<Incoming>, outbound::Error> {
-        let host = HeaderValue::from_str(&self.host()).map_err(|error| outbound::Error::caused_by(&error))?;
+        let host = HeaderValue::from_bytes(self.host().as_bytes())
+            .map_err(|error| outbound::Error::caused_by(&error))?;
         request.headers_mut().insert(HOST, host);
 
         self.forwarder

@@ -203,7 +203,7 @@ pub(super) fn with_etag(hash: &str, headers: &HeaderMap, content: impl FnOnce() 
         _ => content(),
     };
 
-    if let Ok(tag) = HeaderValue::from_str(&tag) {
+    if let Ok(tag) = HeaderValue::from_bytes(tag.as_bytes()) {
         response.headers_mut().insert(ETAG, tag);
     }
     // One path serves several formats.

@@ -11,13 +11,15 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
-use rustls::server::ServerConfig;
+use rustls::server::{Acceptor, ServerConfig};
 use sha2::{Digest as _, Sha256};
 use socket2::{SockRef, TcpKeepalive};
 use svcnet_runtime::connections::{Connections, files_max};
+use svcnet_tls::KeyExchange;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
@@ -102,11 +104,44 @@ impl Connection {
 }
 
 /// Serves the server's certificate, and requests an optional client certificate.
-pub(crate) fn tls_config(
+#[derive(Debug, Clone)]
+pub(crate) struct TlsAcceptor {
+    fast: Arc<ServerConfig>,
+    all_groups: Arc<ServerConfig>,
+}
+
+impl TlsAcceptor {
+    pub(crate) fn new(authority: &Arc<Authority>, serving: Arc<Serving>) -> Result<Self, rustls::Error> {
+        Ok(Self {
+            fast: tls_config(authority, serving.clone(), KeyExchange::Fast)?,
+            all_groups: tls_config(authority, serving, KeyExchange::All)?,
+        })
+    }
+
+    /// A failure after the ClientHello returns the stream.
+    async fn accept<S>(self, stream: S) -> Result<TlsStream<S>, (std::io::Error, Option<S>)>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
+            .await
+            .map_err(|error| (error, None))?;
+        let config = match KeyExchange::for_client(&start.client_hello()) {
+            KeyExchange::Fast => self.fast,
+            _ => self.all_groups,
+        };
+
+        let handshake = start.into_stream(config).into_fallible();
+        handshake.await.map_err(|(error, stream)| (error, Some(stream)))
+    }
+}
+
+fn tls_config(
     authority: &Arc<Authority>,
     serving: Arc<Serving>,
+    key_exchange: KeyExchange,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let provider = Arc::new(svcnet_tls::ring_provider());
+    let provider = Arc::new(key_exchange.provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(authority.client_verifier()?)
@@ -125,7 +160,7 @@ pub(crate) async fn serve(
     frontend: Frontend,
     listeners: Vec<TcpListener>,
     plain: Option<TcpListener>,
-    tls: Arc<ServerConfig>,
+    tls: TlsAcceptor,
 ) {
     let connections = TaskTracker::new();
     // Use at most half of the process's file descriptors: the store, etcd and an agent need the others.
@@ -133,7 +168,7 @@ pub(crate) async fn serve(
 
     let secure = listeners
         .into_iter()
-        .map(|listener| (listener, Some(tls.clone().into())));
+        .map(|listener| (listener, Some(tls.clone())));
     let all: Vec<_> = secure
         .chain(plain.map(|listener| (listener, None)))
         .map(|(listener, acceptor)| {
@@ -225,16 +260,15 @@ async fn serve_connection(
     }
 
     // The handshake is boxed, because the task would otherwise keep room for several copies of the TLS state.
-    let handshake = tokio::time::timeout(
-        HANDSHAKE_TIMEOUT,
-        Box::pin(acceptor.accept(stream).into_fallible()),
-    );
+    let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(acceptor.accept(stream)));
     let mut stream = match connection.abort.run_until_cancelled(handshake).await {
         Some(Ok(Ok(stream))) => Box::new(stream),
         Some(Ok(Err((error, stream)))) => {
             tracing::debug!(src.addr = %from, reason = %error, "TLS handshake failed");
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-            if matches!(cause, Some(rustls::Error::InvalidCertificate(_))) {
+            if matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
+                && let Some(stream) = stream
+            {
                 connection.abort.run_until_cancelled(linger(stream)).await;
             }
             return;

@@ -83,7 +83,7 @@ pub(crate) async fn pipeline(
 /// Sets a header that differs in each response. HTTP/2 would keep the last values in the compression table of
 /// each connection, which takes 17 kB.
 fn insert_unindexed(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    if let Ok(mut value) = HeaderValue::from_str(value) {
+    if let Ok(mut value) = HeaderValue::from_bytes(value.as_bytes()) {
         value.set_sensitive(true);
         headers.insert(name, value);
     }

@@ -127,8 +127,21 @@ pub(super) fn add_warnings(response: &mut Response, texts: &[String]) {
         let escaped = warning.replace('\\', "\\\\").replace('"', "\\\"");
         // A header is a single line.
         let escaped = escaped.replace(char::is_control, " ");
-        if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
+        if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{escaped}\"").as_bytes()) {
             response.headers_mut().append(WARNING, value);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_may_contain_any_letters() {
+        let mut response = Response::default();
+        add_warnings(&mut response, &["unknown field \"größe\"".to_string()]);
+        let expected = r#"299 - "unknown field \"größe\"""#;
+        assert_eq!(response.headers()[WARNING].as_bytes(), expected.as_bytes());
     }
 }

@@ -74,7 +74,7 @@ pub(crate) fn handshake<B>(request: &mut Request<B>) -> Result<Option<Handshake>
 
     // A pod that gets the request must not see the token.
     request.headers_mut().remove(PROTOCOL);
-    if let Ok(others) = HeaderValue::from_str(&others.join(", "))
+    if let Ok(others) = HeaderValue::from_bytes(others.join(", ").as_bytes())
         && !others.is_empty()
     {
         request.headers_mut().insert(PROTOCOL, others);

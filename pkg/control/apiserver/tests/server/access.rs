@@ -47,6 +47,23 @@ async fn anonymous_callers_see_only_health_and_version() {
 }
 
 #[tokio::test]
+async fn a_handshake_uses_the_key_share_that_the_client_has_sent() {
+    let server = TestServer::start().await;
+    let address = server.url.trim_start_matches("https://");
+    for (groups, expected) in [("X25519:P-256:P-384", "X25519"), ("P-384", "secp384r1")] {
+        let output = tokio::process::Command::new("openssl")
+            .args(["s_client", "-msg", "-groups", groups, "-connect", address])
+            .stdin(std::process::Stdio::null())
+            .output()
+            .await;
+        let output = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert_eq!(output.matches("ClientHello").count(), 1, "{output}");
+        let key = output.lines().find(|line| line.contains("Temp Key"));
+        assert!(key.is_some_and(|line| line.contains(expected)), "{output}");
+    }
+}
+
+#[tokio::test]
 async fn key_files_are_private() {
     let server = TestServer::start().await;
     for file in [

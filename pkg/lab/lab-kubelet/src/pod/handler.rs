@@ -236,7 +236,7 @@ pub(crate) async fn request(
 
     for header in &get.http_headers {
         let name = HeaderName::try_from(header.name.as_str()).map_err(PodError::new)?;
-        let value = HeaderValue::try_from(header.value.as_str()).map_err(PodError::new)?;
+        let value = HeaderValue::from_bytes(header.value.as_bytes()).map_err(PodError::new)?;
         headers.insert(name, value);
     }
 

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use svcnet_model::types::legacy;
 
 use super::syntax::{Diagnostic, Directive};
 use crate::name::{Labels, NAME_MAX, Name};
@@ -34,9 +35,9 @@ pub(super) fn parse<'a>(
 ) -> Result<Vec<Name>, Diagnostic> {
     let mut zones = Vec::new();
     for word in words {
-        match word.parse::<IpNet>() {
-            Ok(network) => zones.extend(reverse_zones(network)),
-            Err(_) => zones.push(name(directive, word)?),
+        match legacy::configured_network(word) {
+            Some(network) => zones.extend(reverse_zones(network)),
+            None => zones.push(name(directive, word)?),
         }
     }
 

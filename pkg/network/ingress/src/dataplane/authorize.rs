@@ -67,7 +67,7 @@ impl Worker {
 fn password_challenge(settings: &Settings) -> Answer {
     let mut answer = Answer::new(StatusCode::UNAUTHORIZED, Reason::Password);
     let challenge = format!("Basic realm=\"{}\"", settings.basic_auth.realm);
-    if let Ok(challenge) = challenge.parse::<HeaderValue>() {
+    if let Ok(challenge) = HeaderValue::from_bytes(challenge.as_bytes()) {
         answer.headers.push((header::WWW_AUTHENTICATE, challenge));
     }
     answer

@@ -75,7 +75,7 @@ pub(super) fn add_error_headers(
         ("x-service-name", route.backend.service.name.as_str()),
         ("x-service-port", port.as_str()),
     ] {
-        if let Ok(value) = HeaderValue::from_str(value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(name, value);
         }
     }

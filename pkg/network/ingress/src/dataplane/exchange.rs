@@ -507,7 +507,7 @@ fn generated_response(answer: &Answer) -> Response<Body> {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     }
     if let Some(location) = &answer.location
-        && let Ok(location) = location.parse::<HeaderValue>()
+        && let Ok(location) = HeaderValue::from_bytes(location.as_bytes())
     {
         headers.append(header::LOCATION, location);
     }

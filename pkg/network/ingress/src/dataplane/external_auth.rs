@@ -270,6 +270,6 @@ fn auth_request_head(
 }
 
 fn insert_header(headers: &mut HeaderMap, name: &'static str, value: &str) -> Option<()> {
-    headers.insert(name, value.parse().ok()?);
+    headers.insert(name, value.as_bytes().try_into().ok()?);
     Some(())
 }

@@ -267,7 +267,7 @@ impl MirroredRequest {
                     Some(host) => matched.render(host, request),
                     None => target.authority.host().to_string(),
                 };
-                headers.insert(header::HOST, HeaderValue::from_str(&host).ok()?);
+                headers.insert(header::HOST, HeaderValue::from_bytes(host.as_bytes()).ok()?);
 
                 let is_host_only = url.ends_with(&format!("://{}", target.authority));
                 let uri = if is_host_only {

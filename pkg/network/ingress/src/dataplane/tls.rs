@@ -12,6 +12,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ALL_VERSIONS, ClientConfig, Error, ServerConfig, SupportedProtocolVersion};
 use svcnet_runtime::any_certificate::AnyCertificate;
+use svcnet_tls::KeyExchange;
 use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -35,7 +36,7 @@ pub fn self_signed() -> Result<Certificate, rcgen::Error> {
     params
         .distinguished_name
         .push(rcgen::DnType::CommonName, DEFAULT_SUBJECT);
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?.pem();
     let key = key.serialize_pem();
 
@@ -63,12 +64,16 @@ impl VersionConfigs {
         versions: &[&'static SupportedProtocolVersion],
         ticketer: &Arc<dyn ProducesTickets>,
     ) -> Result<Self, Error> {
-        let verifier = Arc::new(AnyCertificate::new(svcnet_tls::provider()));
+        let config = |verifier| server_config(versions, KeyExchange::Fast, verifier, ticketer.clone());
         Ok(Self {
-            without_client_certificate: Arc::new(server_config(versions, None, ticketer.clone())?),
-            with_client_certificate: Arc::new(server_config(versions, Some(verifier), ticketer.clone())?),
+            without_client_certificate: Arc::new(config(None)?),
+            with_client_certificate: Arc::new(config(Some(any_certificate()))?),
         })
     }
+}
+
+fn any_certificate() -> Arc<dyn ClientCertVerifier> {
+    Arc::new(AnyCertificate::new(svcnet_tls::provider()))
 }
 
 impl Configs {
@@ -138,8 +143,9 @@ impl Worker {
             .await
             .inspect_err(|error| record(None, error))?;
         let name = requested_name(&start.client_hello());
+        let key_exchange = KeyExchange::for_client(&start.client_hello());
         let config = self
-            .tls_config(connection, name.as_deref())
+            .tls_config(connection, name.as_deref(), key_exchange)
             .map_err(io::Error::other)?
             .ok_or_else(|| io::Error::other("no certificate for the server name"))?;
 
@@ -154,7 +160,12 @@ impl Worker {
     }
 
     /// Selects the TLS configuration for a server name. `None` means that the connection must be closed.
-    fn tls_config(&self, connection: &Connection, name: Option<&str>) -> Result<Option<ServerConfig>, Error> {
+    fn tls_config(
+        &self,
+        connection: &Connection,
+        name: Option<&str>,
+        key_exchange: KeyExchange,
+    ) -> Result<Option<ServerConfig>, Error> {
         let entry_point = connection.entry_point;
         let table = self.shared.table_of(connection).load();
         let options = table.defaults.tls;
@@ -180,13 +191,17 @@ impl Worker {
             return Ok(None);
         };
 
-        if let Some(auth) = choice.client_auth {
+        if choice.client_auth.is_some() || key_exchange != KeyExchange::Fast {
             let versions = if options.only_latest {
                 TLS13_ONLY
             } else {
                 ALL_VERSIONS
             };
-            config = server_config(versions, Some(auth.verifier()), config.ticketer)?;
+            let verifier = match choice.client_auth {
+                Some(auth) => Some(auth.verifier()),
+                None => choice.asks_for_certificate.then(any_certificate),
+            };
+            config = server_config(versions, key_exchange, verifier, config.ticketer)?;
         }
 
         let key = match choice.certificate {
@@ -221,10 +236,11 @@ pub(super) fn requested_name(hello: &ClientHello<'_>) -> Option<String> {
 /// Builds a server configuration. With a verifier, it requests a client certificate.
 fn server_config(
     versions: &[&'static SupportedProtocolVersion],
+    key_exchange: KeyExchange,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     ticketer: Arc<dyn ProducesTickets>,
 ) -> Result<ServerConfig, Error> {
-    let provider = Arc::new(svcnet_tls::ring_provider());
+    let provider = Arc::new(key_exchange.provider());
     let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
     let builder = match verifier {
         Some(verifier) => builder.with_client_cert_verifier(verifier),

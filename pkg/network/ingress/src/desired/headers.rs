@@ -154,7 +154,7 @@ fn response_headers(data: &Data, allowed: &[HeaderName]) -> Result<Vec<HeaderCha
         if !allowed.contains(&name) {
             bail!("global-allowed-response-headers of the controller's ConfigMap does not list {name}");
         }
-        if value.is_empty() || HeaderValue::from_str(value).is_err() {
+        if value.is_empty() || HeaderValue::from_bytes(value.as_bytes()).is_err() {
             bail!("{name}: {value:?} is not a header value");
         }
 

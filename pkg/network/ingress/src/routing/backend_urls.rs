@@ -15,7 +15,7 @@ impl BackendUrls {
         for (name, value) in headers.iter_mut() {
             if let Ok(text) = value.to_str()
                 && let Some(text) = self.rewrite_header(name, text, &render)
-                && let Ok(rewritten) = HeaderValue::try_from(text)
+                && let Ok(rewritten) = HeaderValue::try_from(text.into_bytes())
             {
                 *value = rewritten;
             }

@@ -142,7 +142,7 @@ fn rename_forwarding_headers(headers: &mut HeaderMap) {
         headers.insert(ORIGINAL_FORWARDED_HOST, original);
     }
 
-    let original = HeaderValue::try_from(forwarded_chain(headers)).ok();
+    let original = HeaderValue::try_from(forwarded_chain(headers).into_bytes()).ok();
     insert(headers, ORIGINAL_FORWARDED_FOR, original);
 }
 
@@ -178,7 +178,8 @@ pub(crate) fn to_backend_via(
     let mut headers = end_to_end(request.headers, defaults);
     remove_identity(&mut headers, matched.route);
     rename_forwarding_headers(&mut headers);
-    let forwarded_for = full_forwarded_for(request, peer, defaults).and_then(|chain| chain.try_into().ok());
+    let forwarded_for =
+        full_forwarded_for(request, peer, defaults).and_then(|chain| chain.into_bytes().try_into().ok());
 
     // Most values are constant or already in the request. Sharing them is faster than allocating strings.
     let scheme = HeaderValue::from_static(match request.scheme {
@@ -208,7 +209,7 @@ pub(crate) fn to_backend_via(
     describe_certificate(&mut headers, matched.route, request);
     if !request.id.is_empty()
         && let Entry::Vacant(entry) = headers.entry(REQUEST_ID)
-        && let Ok(id) = HeaderValue::from_str(request.id)
+        && let Ok(id) = HeaderValue::from_bytes(request.id.as_bytes())
     {
         entry.insert(id);
     }
@@ -263,7 +264,7 @@ pub(crate) fn describe_certificate(headers: &mut HeaderMap, route: &Route, reque
 fn host_value(request: &Request<'_>, host: &str) -> Option<HeaderValue> {
     match request.headers.get(header::HOST) {
         Some(received) if received.as_bytes() == host.as_bytes() => Some(received.clone()),
-        _ => HeaderValue::from_str(host).ok(),
+        _ => HeaderValue::from_bytes(host.as_bytes()).ok(),
     }
 }
 
@@ -333,7 +334,7 @@ pub fn change(
             HeaderAction::Set(value) => set(headers, name.clone(), &matched.render(value, request)),
             HeaderAction::AddOnSuccess(_) if !is_success(status) => {}
             HeaderAction::Add(value) | HeaderAction::AddOnSuccess(value) => {
-                if let Ok(value) = matched.render(value, request).parse() {
+                if let Ok(value) = HeaderValue::try_from(matched.render(value, request).into_bytes()) {
                     headers.append(name.clone(), value);
                 }
             }
@@ -370,7 +371,7 @@ pub(crate) fn is_success(status: StatusCode) -> bool {
 /// Sets a header. An invalid value, such as one with a line break, removes the header, so that the client's
 /// value cannot take its place.
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
-    insert(headers, name, HeaderValue::from_str(value).ok());
+    insert(headers, name, HeaderValue::from_bytes(value.as_bytes()).ok());
 }
 
 fn insert(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue>) {

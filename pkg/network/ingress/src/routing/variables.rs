@@ -82,7 +82,7 @@ mod tests {
     fn variables_take_their_values_from_the_request() {
         let mut headers = HeaderMap::new();
         headers.insert("x-user", "u".parse().unwrap());
-        headers.append("cookie", "B=é; b=2".parse().unwrap());
+        headers.append("cookie", "B=é; b=2".as_bytes().try_into().unwrap());
         headers.append("cookie", "c=3=".parse().unwrap());
 
         let request = Request {

@@ -80,6 +80,23 @@ fn a_config_map_has_headers_for_the_authentication_service() {
 }
 
 #[test]
+fn header_values_may_contain_any_letters() {
+    let mut cluster = Cluster::new();
+    cluster.config_map(CONTROLLER, &[("allow-snippet-annotations", "true")]);
+    let snippet = "add_header X-Added café; more_set_headers 'X-Set: café';";
+    cluster.ingress(
+        "w",
+        &[("configuration-snippet", snippet)],
+        &[prefix("w.test", "/", "a")],
+    );
+
+    let headers = Get::new(&cluster.desired(), "http://w.test/").response_headers(200);
+    for name in ["x-added", "x-set"] {
+        assert_eq!(headers[name].as_bytes(), "café".as_bytes(), "{name}");
+    }
+}
+
+#[test]
 fn paths_inherit_the_response_headers_of_snippets() {
     let mut cluster = Cluster::new();
     let annotations = [

@@ -202,6 +202,30 @@ fn a_wildcard_ingress_gives_tls_to_the_hosts_of_other_ingresses() {
 }
 
 #[test]
+fn a_handshake_uses_the_key_share_that_the_client_has_sent() {
+    world(|w| {
+        w.serve(&[]);
+        for (groups, expected) in [("X25519:P-256:P-384", "X25519"), ("P-384", "secp384r1")] {
+            let output = std::process::Command::new("openssl")
+                .args([
+                    "s_client",
+                    "-msg",
+                    "-groups",
+                    groups,
+                    "-connect",
+                    &w.https.to_string(),
+                ])
+                .stdin(std::process::Stdio::null())
+                .output();
+            let output = String::from_utf8(output.unwrap().stdout).unwrap();
+            assert_eq!(output.matches("ClientHello").count(), 1, "{output}");
+            let key = output.lines().find(|line| line.contains("Temp Key"));
+            assert!(key.is_some_and(|line| line.contains(expected)), "{output}");
+        }
+    });
+}
+
+#[test]
 fn http_2_needs_no_tls() {
     world(|w| {
         w.serve(&[]);

@@ -113,8 +113,11 @@ fn default_pair(directory: &Path) -> Option<(String, Certificate)> {
 }
 
 fn self_signed(node: &str) -> anyhow::Result<String> {
-    let generated = rcgen::generate_simple_self_signed([node.to_string()]).context("create a certificate")?;
-    Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("create a key")?;
+    let certificate = rcgen::CertificateParams::new([node.to_string()])
+        .and_then(|params| params.self_signed(&key))
+        .context("create a certificate")?;
+    Ok(certificate.pem() + &key.serialize_pem())
 }
 
 #[cfg(test)]

@@ -225,7 +225,7 @@ impl Renewer {
             }
         }
 
-        let key = KeyPair::generate().context("create a key")?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("create a key")?;
         let response = timeout(REQUEST_TIMEOUT, self.request(&key, desired)).await;
         let Some(response) = response.context("the server does not respond")?? else {
             if self.backoff.should_log(ENDPOINT) {

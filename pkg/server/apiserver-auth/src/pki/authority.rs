@@ -143,7 +143,7 @@ impl Authority {
 
     /// The certificate and the key of a new CA, as PEM.
     pub(super) fn generate(now: i64) -> anyhow::Result<(String, String)> {
-        let key = KeyPair::generate().context(CREATE_FAILED)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context(CREATE_FAILED)?;
         let mut params = CertificateParams::default();
         params
             .distinguished_name
@@ -290,7 +290,7 @@ impl Authority {
             return Ok((cert, key));
         }
 
-        let key = KeyPair::generate().context(CREATE_FAILED)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context(CREATE_FAILED)?;
         let cert = self.sign(&client_params(name, revocation, period), &key)?;
         files::write_private(&key_path, &key.serialize_pem())?;
         files::write_private(&cert_path, &cert)?;
@@ -451,6 +451,13 @@ fn last_issued(dir: &Path) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_ca_has_a_p256_key() {
+        let (_, key) = Authority::generate(PLAUSIBLE_TIME_MIN).unwrap();
+        let key = KeyPair::from_pem(&key).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 
     #[test]
     fn a_ca_is_created_after_a_kill_while_its_certificate_was_written() {

@@ -45,7 +45,7 @@ impl FrontProxy {
 
         let mut client = params(Self::CLIENT_NAME);
         client.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let client_key = KeyPair::generate().context(CREATE_FAILED)?;
+        let client_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context(CREATE_FAILED)?;
         let certificate = client
             .signed_by(&client_key, &Issuer::new(ca, key))
             .context(CREATE_FAILED)?;

@@ -169,7 +169,7 @@ fn load(authority: &Authority, sans: &BTreeSet<String>) -> anyhow::Result<Certif
 fn load_or_generate_key(path: &Path) -> anyhow::Result<KeyPair> {
     match files::read(path)?.and_then(|pem| KeyPair::from_pem(&pem).ok()) {
         Some(key) => Ok(key),
-        None => KeyPair::generate().context(CREATE_FAILED),
+        None => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context(CREATE_FAILED),
     }
 }
 

@@ -145,10 +145,9 @@ mod tests {
 
     #[test]
     fn the_key_must_belong_to_the_certificate() {
-        let key_pair = KeyPair::generate().unwrap();
-        let other = KeyPair::generate().unwrap();
+        let key_pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
+        let other = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let ed25519 = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-        assert!(key_pair.is_compatible(&PKCS_ECDSA_P256_SHA256));
 
         let certificate = CertificateParams::default().self_signed(&key_pair).unwrap().pem();
         let garbage = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";

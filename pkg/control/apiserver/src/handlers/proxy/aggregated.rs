@@ -250,7 +250,7 @@ impl DelegatedRequest {
         let headers = request.headers_mut();
         set_identity(headers, &user.info())?;
         if let Some(from) = connection.from
-            && let Ok(from) = HeaderValue::from_str(&from.ip().to_canonical().to_string())
+            && let Ok(from) = HeaderValue::from_bytes(from.ip().to_canonical().to_string().as_bytes())
         {
             headers.insert("x-forwarded-for", from);
         }

@@ -74,7 +74,7 @@ impl Links {
         let headers = response.headers_mut();
         if let Some(location) = headers.get(LOCATION) {
             let rewritten = location.to_str().ok().and_then(|url| self.rewrite(url));
-            if let Some(Ok(location)) = rewritten.map(HeaderValue::try_from) {
+            if let Some(Ok(location)) = rewritten.map(|url| HeaderValue::from_bytes(url.as_bytes())) {
                 headers.insert(LOCATION, location);
             }
             return response;

@@ -220,7 +220,7 @@ fn outgoing(
         ("host", address.to_string()),
     ];
     for (name, value) in forwarded {
-        if let Ok(value) = HeaderValue::from_str(&value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             head.headers.insert(HeaderName::from_static(name), value);
         }
     }
@@ -269,7 +269,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Redirects to the path with a slash after `proxy`, which relative links need.
 fn redirect(path: &str, uri: &Uri) -> Result<Response, ApiError> {
-    let location = HeaderValue::from_str(&format!("{path}{}", query(uri)))
+    let location = HeaderValue::from_bytes(format!("{path}{}", query(uri)).as_bytes())
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
 
     let mut response = Response::new(Body::empty());

@@ -92,7 +92,7 @@ fn tls_config() -> anyhow::Result<ServerConfig> {
     params
         .distinguished_name
         .push(rcgen::DnType::CommonName, "svcnet stand-in");
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let chain = vec![params.self_signed(&key)?.into()];
 
     let config = ServerConfig::builder_with_provider(Arc::new(svcnet_tls::ring_provider()))

@@ -75,7 +75,7 @@ impl Worker {
         // from the client's `X-Forwarded-Host`. Its policies may not cover capitals or a trailing dot.
         let port = &request.host[without_port(request.host).len()..];
         let authority = request.host_name() + port;
-        if let Ok(host) = HeaderValue::from_str(&authority) {
+        if let Ok(host) = HeaderValue::from_bytes(authority.as_bytes()) {
             headers.insert("x-forwarded-host", host.clone());
             headers.insert(header::HOST, host);
         }

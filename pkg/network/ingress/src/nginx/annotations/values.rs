@@ -8,6 +8,7 @@ use anyhow::{Result, anyhow, bail};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use ipnet::IpNet;
 use svcnet_model::types::ObjectKey;
+use svcnet_model::types::legacy;
 
 use crate::routing::settings::{BackendProtocol, RetryOn};
 use crate::routing::template::Template;
@@ -177,7 +178,7 @@ pub(crate) fn errors(text: &str) -> Result<Vec<StatusCode>> {
 }
 
 pub(crate) fn header_value(text: &str) -> Result<HeaderValue> {
-    text.parse().or_else(|_| invalid_value(text, "a header value"))
+    HeaderValue::from_bytes(text.as_bytes()).or_else(|_| invalid_value(text, "a header value"))
 }
 
 pub(crate) fn method(text: &str) -> Result<Method> {
@@ -200,10 +201,8 @@ pub(crate) fn list<T>(text: &str, parse: impl Fn(&str) -> Result<T>) -> Result<V
 /// Parses a list of networks. An address without a prefix length is a host route.
 pub(crate) fn networks(text: &str) -> Result<Vec<IpNet>> {
     list(text, |part| {
-        let network = part
-            .parse::<IpNet>()
-            .ok()
-            .or_else(|| part.parse::<IpAddr>().map(IpNet::from).ok());
+        let network =
+            legacy::configured_network(part).or_else(|| part.parse::<IpAddr>().map(IpNet::from).ok());
         match network {
             Some(network) => Ok(network.trunc()),
             None => invalid_value(part, "a network like 10.0.0.0/8"),

@@ -126,7 +126,8 @@ impl Names {
 
         let value = names
             .join(", ")
-            .parse()
+            .into_bytes()
+            .try_into()
             .map_err(|_| anyhow!("cors.{field} has an invalid name"))?;
         Ok(Some(Self::Listed(value)))
     }
