@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 
 pub(crate) use self::frames::{FrameKind, ReceivedFrame};
-use crate::config::DEFAULT_TIMEOUT;
 use crate::desired::{Desired, Links, NotAnnounced};
 use crate::earliest;
 use crate::links::{AnnouncingLink, selected};
@@ -28,6 +27,8 @@ const OPERATIONS_PER_STEP: usize = 256;
 /// How long a node that returns from a partition waits for its other peers before it announces an address. A
 /// heartbeat may wait for the next ARP request, which Linux sends after a second.
 const LATE_PEER_WAIT: Duration = Duration::from_millis(1500);
+/// Within this time, no peer can have taken over an address for good, even with the shortest failure timeout.
+const BRIEF_SILENCE: Duration = INTERIM_PERIOD.saturating_add(Duration::from_millis(500));
 
 #[derive(Debug)]
 pub(crate) struct Core {
@@ -319,8 +320,7 @@ impl Core {
     /// The addresses that this node held before an outage so short that no peer can have kept them.
     fn reclaimable(&self, now: Instant) -> BTreeSet<IpAddr> {
         let silence = self.membership.longest_silence(now, self.had_majority_at);
-        // Peers may have a shorter timeout than this node.
-        if silence.is_none_or(|silence| silence >= DEFAULT_TIMEOUT + INTERIM_PERIOD) {
+        if silence.is_none_or(|silence| silence >= BRIEF_SILENCE) {
             return BTreeSet::new();
         }
         &self.elected - self.ownership.takeovers()

@@ -88,7 +88,8 @@ pub(crate) struct Membership {
     uses_idle_interval: bool,
     changes: u64,
     arrivals: u64,
-    /// How long the peer that came up last had been silent. `None` if it had never been up.
+    /// How long the peer that came up last had been silent, or the longest of those that were still returning
+    /// then. `None` if one had never been up.
     last_silence: Option<Duration>,
 }
 
@@ -387,7 +388,15 @@ impl Membership {
     fn receive_heartbeat(&mut self, node: &str, state: PeerState) {
         if let Some(peer) = self.peers.get(node).filter(|peer| !peer.alive) {
             let before = peer.state.as_ref();
-            self.last_silence = before.map(|before| state.at.saturating_duration_since(before.at));
+            let silence = before.map(|before| state.at.saturating_duration_since(before.at));
+            let is_first = !self.peers.values().any(|peer| peer.alive && peer.is_returning);
+            self.last_silence = if is_first {
+                silence
+            } else {
+                silence
+                    .zip(self.last_silence)
+                    .map(|(own, others)| own.max(others))
+            };
         }
 
         let is_ready = self.is_ready(node);

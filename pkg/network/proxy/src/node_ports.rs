@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use svcnet_model::types::legacy;
 
 /// All addresses, or those in some networks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,9 +98,8 @@ impl FromStr for NodePortAddresses {
                     addresses.networks.extend(loopback);
                 }
                 network => {
-                    let parsed: IpNet = network
-                        .parse()
-                        .map_err(|_| BadNodePortAddresses(network.into()))?;
+                    let parsed = legacy::configured_network(network)
+                        .ok_or_else(|| BadNodePortAddresses(network.into()))?;
                     addresses.networks.push(parsed.trunc());
                 }
             }
@@ -135,6 +135,11 @@ mod tests {
 
     fn cidrs(cidrs: &[&str]) -> Vec<IpNet> {
         cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn octets_may_have_leading_zeros() {
+        assert_eq!(networks_of("192.168.010.0/24"), Some(cidrs(&["192.168.10.0/24"])));
     }
 
     #[test]

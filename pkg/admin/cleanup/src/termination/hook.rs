@@ -67,7 +67,8 @@ fn url(action: &HTTPGetAction, host: &str, ports: &[ContainerPort]) -> anyhow::R
 fn headers(action: &HTTPGetAction) -> anyhow::Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for header in action.http_headers.iter().flatten() {
-        headers.try_append(header.name.parse::<HeaderName>()?, header.value.parse()?)?;
+        let value = header.value.as_bytes().try_into()?;
+        headers.try_append(header.name.parse::<HeaderName>()?, value)?;
     }
     for (name, value) in [(USER_AGENT, "kube-lifecycle/svcnet"), (ACCEPT, "*/*")] {
         if !headers.contains_key(&name) {
@@ -147,6 +148,13 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn a_header_may_contain_any_letters() {
+        let action = json!({"port": 80, "httpHeaders": [{"name": "X-Reason", "value": "arrêt"}]});
+        let headers = headers(&from_value(action).unwrap()).unwrap();
+        assert_eq!(headers["x-reason"].as_bytes(), "arrêt".as_bytes());
+    }
 
     #[test]
     fn a_url_has_the_named_port_of_the_container() {

@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use svcnet_model::types::legacy;
 
 /// A set of destinations. It is displayed as a value of `NO_PROXY`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -84,7 +85,7 @@ impl Entry {
         if text == "*" {
             return Some(Self::All);
         }
-        if let Ok(network) = text.parse::<IpNet>() {
+        if let Some(network) = legacy::configured_network(text) {
             return Some(Self::Network(network.trunc()));
         }
         if let Some(address) = parse_address(text) {

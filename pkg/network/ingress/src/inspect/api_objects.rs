@@ -1,6 +1,7 @@
 //! Reads the objects for a report or an explanation from the API, once.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
@@ -8,6 +9,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::Api;
 use kube::api::{DynamicObject, ListParams};
+use serde::de::DeserializeOwned;
 use svcnet_model::types::ObjectKey;
 use svcnet_names::ClaimOrder;
 use svcnet_runtime::lenient::Lenient as _;
@@ -67,7 +69,7 @@ impl Objects {
         let needed: BTreeSet<ObjectKey> = self.view.secrets_needed().collect();
         for key in needed {
             let secrets = Api::<Secret>::namespaced(client.clone(), &key.namespace);
-            match secrets.get_opt(&key.name).await {
+            match get_referenced(&secrets, &key.name).await {
                 Err(kube::Error::Api(status)) if status.code == 403 => self.forbidden_secrets.push(key),
                 result => {
                     let secret = result?.as_ref().map(view::Secret::of);
@@ -79,7 +81,7 @@ impl Objects {
         let needed: Vec<ObjectKey> = self.view.config_maps_needed().collect();
         for key in needed {
             let maps = Api::<ConfigMap>::namespaced(client.clone(), &key.namespace);
-            let map = maps.get_opt(&key.name).await?;
+            let map = get_referenced(&maps, &key.name).await?;
             let data = map.map(|map| map.data.unwrap_or_default());
             self.view.config_maps.set(key, Some(data));
         }
@@ -111,5 +113,30 @@ impl Objects {
         }
 
         Ok(())
+    }
+}
+
+/// A reference may contain a name that no object can have, such as `default/cert`.
+async fn get_referenced<K>(api: &Api<K>, name: &str) -> Result<Option<K>, kube::Error>
+where
+    K: Clone + Debug + DeserializeOwned,
+{
+    match api.get_opt(name).await {
+        Err(kube::Error::BuildRequest(_)) => Ok(None),
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_impossible_name_is_a_missing_object() {
+        let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
+        let secrets = Api::<Secret>::namespaced(config.try_into().unwrap(), "default");
+        for name in ["default/cert", "50%"] {
+            assert_eq!(get_referenced(&secrets, name).await.unwrap(), None, "{name}");
+        }
     }
 }
