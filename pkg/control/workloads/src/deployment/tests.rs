@@ -461,11 +461,7 @@ proptest! {
             let sets = cluster.list(Kind::ReplicaSet.resource());
             let size: u64 = sets.iter().map(|set| set["spec"]["replicas"].as_u64().unwrap()).sum();
             prop_assert!(size <= pods_max as u64, "the ReplicaSets are too large");
-            // As in Kubernetes (`NewRSNewReplicas`), the limit applies to the sizes. So a new pod may appear just
-            // before a ReplicaSet that has shrunk deletes its own.
-            if !cluster.is_queued(Kind::ReplicaSet) {
-                prop_assert!(cluster.non_terminating_pod_count() <= pods_max, "too many pods");
-            }
+            prop_assert!(cluster.non_terminating_pod_count() <= pods_max, "too many pods");
             prop_assert!(available >= available_min, "too few pods");
         }
 

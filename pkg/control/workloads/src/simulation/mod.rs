@@ -174,11 +174,6 @@ impl Simulation {
             .count()
     }
 
-    /// Whether an object of this kind waits to be planned.
-    pub(crate) fn is_queued(&self, kind: Kind) -> bool {
-        self.queue.iter().any(|key| key.kind == kind)
-    }
-
     /// Delivers up to `count` pending watch events to the controller.
     pub(crate) fn deliver(&mut self, count: usize) {
         for _ in 0..count {
