@@ -80,6 +80,7 @@ impl WorkloadController {
         } else {
             if meta.is_none() {
                 self.view.create_failures.remove(key);
+                self.view.blocked_sets.remove(key);
             }
             self.reported.remove(key);
             outcome(&self.view, key, now)?
@@ -98,6 +99,7 @@ impl WorkloadController {
         self.due.set(key, outcome.requeue_at.filter(|at| *at > now));
 
         if outcome.operations.is_empty() {
+            self.view.blocked_sets.remove(key);
             return None;
         }
         Some(Plan {

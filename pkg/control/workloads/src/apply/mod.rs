@@ -374,6 +374,16 @@ fn report_failure(
         }
         _ => {}
     }
+
+    let blocks_deletions = match operation {
+        Operation::Create { .. } => false,
+        Operation::Delete { .. } => true,
+        // Patches precede the deletions. The next plan resolves a conflict.
+        _ => !is_conflict,
+    };
+    if blocks_deletions && owner.kind == Kind::ReplicaSet {
+        writer.stored.push(Event::DeletionsBlocked(owner.clone()));
+    }
 }
 
 fn pod_reference(pod: &PodRef) -> ObjectReference {

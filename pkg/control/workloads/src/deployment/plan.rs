@@ -118,7 +118,7 @@ pub(crate) fn plan(view: &View, deployment: &Deployment, now: Timestamp) -> Outc
     if spec.recreates() {
         recreate(view, deployment, &sets, &mut progress, &mut outcome);
     } else if let Some(new) = sets.new {
-        rolling_update(deployment, new, &sets.old, &mut outcome);
+        rolling_update(view, deployment, new, &sets.old, &mut outcome);
     } else {
         create(view, deployment, &sets, &mut progress, &mut outcome);
     }
@@ -196,7 +196,11 @@ fn create(
     let mut selector = spec.raw_selector();
     set_match_label(&mut selector, LABEL_HASH, &hash);
 
-    let replicas = desired::scale_up(spec, Size::default(), &sizes(&sets.old));
+    let replicas = if !spec.recreates() && awaits_deletions(view, &sets.old) {
+        0
+    } else {
+        desired::scale_up(spec, Size::default(), &sizes(&sets.old))
+    };
     let revision = sets.next_revision();
     let mut annotations = annotations::changes(deployment, None, revision);
     annotations.extend(annotations::sizes(deployment));
@@ -228,11 +232,20 @@ fn create(
 }
 
 /// One step of a rolling update: first the new ReplicaSet grows, then the old ones shrink.
-fn rolling_update(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet], outcome: &mut Outcome) {
+fn rolling_update(
+    view: &View,
+    deployment: &Deployment,
+    new: &ReplicaSet,
+    old: &[&ReplicaSet],
+    outcome: &mut Outcome,
+) {
     let spec = &deployment.spec;
     let old_sizes = sizes(old);
 
     let scaled_up = desired::scale_up(spec, size(new), &old_sizes);
+    if scaled_up > new.spec.replicas && awaits_deletions(view, old) {
+        return;
+    }
     if scaled_up != new.spec.replicas {
         resize(deployment, new, scaled_up, outcome);
         return;
@@ -243,6 +256,22 @@ fn rolling_update(deployment: &Deployment, new: &ReplicaSet, old: &[&ReplicaSet]
             resize(deployment, set, replicas, outcome);
         }
     }
+}
+
+/// Whether an old ReplicaSet may be about to delete surplus pods. Until then, a new pod could exceed
+/// `maxSurge`.
+///
+/// A terminating or blocked ReplicaSet may never delete them. The rollout then continues by the sizes alone,
+/// as it always does in Kubernetes (`NewRSNewReplicas`).
+fn awaits_deletions(view: &View, old: &[&ReplicaSet]) -> bool {
+    old.iter().any(|set| {
+        let is_status_stale = set.status.observed_generation < set.meta.generation;
+        (is_status_stale || set.status.replicas > set.spec.replicas)
+            && !set.meta.is_terminating
+            && !view
+                .blocked_sets
+                .contains(&Key::new(Kind::ReplicaSet, &set.meta.key))
+    })
 }
 
 /// The `Recreate` strategy: new pods start once the old ones have terminated.

@@ -471,6 +471,80 @@ proptest! {
     }
 }
 
+/// Applies each queued plan, and returns the highest number of pods after any of them.
+fn pods_at_peak(cluster: &mut Simulation) -> usize {
+    let mut peak = cluster.non_terminating_pod_count();
+    cluster.deliver(usize::MAX);
+    while cluster.step() {
+        peak = peak.max(cluster.non_terminating_pod_count());
+        cluster.deliver(usize::MAX);
+    }
+    peak
+}
+
+#[test]
+fn a_new_pod_waits_until_a_shrunk_replica_set_has_deleted_its_own() {
+    // ReplicaSets are planned in the order of their names, so some of these put the new one first.
+    for version in 2..10 {
+        let mut cluster = Simulation::new();
+        cluster.create(Kind::Deployment, deployment(2, json!(0), json!(1)));
+        cluster.run();
+
+        set_image(&mut cluster, &format!("v{version}"));
+        assert_eq!(pods_at_peak(&mut cluster), 2, "v{version}");
+        assert_eq!(sets(&cluster)[1].replicas, 1, "v{version}");
+    }
+}
+
+#[test]
+fn a_rollout_also_waits_for_a_replica_set_whose_pod_was_refused() {
+    for version in 2..10 {
+        let mut cluster = Simulation::new();
+        cluster.create(Kind::Deployment, deployment(5, json!(0), json!(3)));
+        cluster.run();
+
+        cluster.refused = Some(POD);
+        let pod = cluster.pod_names().remove(0);
+        cluster.delete(POD, &pod);
+        cluster.retry();
+        set_image(&mut cluster, &format!("v{version}"));
+        cluster.refused = None;
+        assert_eq!(pods_at_peak(&mut cluster), 5, "v{version}");
+    }
+}
+
+#[test]
+fn a_rollout_continues_if_old_pods_cannot_be_deleted() {
+    let mut cluster = Simulation::new();
+    cluster.create(Kind::Deployment, deployment(2, json!(0), json!(1)));
+    cluster.run();
+
+    cluster.undeletable = Some(POD);
+    set_image(&mut cluster, "v2");
+    cluster.retry();
+    assert_eq!(sets(&cluster), [revision(1, "v1", 1), revision(2, "v2", 1)]);
+
+    cluster.undeletable = None;
+    cluster.run();
+    assert_eq!(pod_images(&cluster), ["v2", "v2"]);
+    assert!(cluster.controller.view.blocked_sets.is_empty());
+}
+
+#[test]
+fn a_rollout_does_not_wait_for_the_pods_of_a_terminating_replica_set() {
+    let mut cluster = Simulation::new();
+    cluster.create(Kind::Deployment, deployment(2, json!(0), json!(1)));
+    cluster.run();
+
+    let old = cluster.list(Kind::ReplicaSet.resource())[0]["metadata"]
+        .text("name")
+        .to_string();
+    cluster.delete(Kind::ReplicaSet.resource(), &old);
+    set_image(&mut cluster, "v2");
+    cluster.run();
+    assert_eq!(sets(&cluster), [revision(1, "v1", 0), revision(2, "v2", 2)]);
+}
+
 #[test]
 fn a_refused_replica_set_is_in_the_status_until_it_can_be_created() {
     fn progress(cluster: &Simulation) -> &str {

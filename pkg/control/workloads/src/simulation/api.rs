@@ -255,6 +255,9 @@ impl Simulation {
         mut object: Value,
         options: &Value,
     ) -> Reply {
+        if self.undeletable == Some(resource) {
+            return failure(403, "Forbidden", &format!("{} are protected", resource.plural));
+        }
         if options["preconditions"]["uid"] != object["metadata"]["uid"] {
             return failure(409, "Conflict", "the object has another uid");
         }

@@ -56,6 +56,8 @@ pub(crate) struct Simulation {
     pub(crate) log: Vec<Operation>,
     /// The API refuses new objects of this kind.
     pub(crate) refused: Option<ResourceName>,
+    /// The API refuses to delete objects of this kind.
+    pub(crate) undeletable: Option<ResourceName>,
     pub(crate) is_namespace_terminating: bool,
 }
 
@@ -110,6 +112,7 @@ impl Simulation {
             now: Timestamp::from_second(1_767_225_600).unwrap(),
             log: Vec::new(),
             refused: None,
+            undeletable: None,
             is_namespace_terminating: false,
         };
 

@@ -50,6 +50,8 @@ pub(crate) enum Event {
     Deleted(ResourceName, ObjectKey, String),
     /// Why the last creation of a pod or a ReplicaSet for an object failed, if it did.
     CreateFailure(Key, Option<String>),
+    /// A failed write keeps this ReplicaSet from deleting pods.
+    DeletionsBlocked(Key),
     Scale(Target, ScaleResult),
     /// The server has an attachment of the volume to this node, which the view lacked.
     FoundAttachment(VolumeId, String),
@@ -128,6 +130,8 @@ pub(crate) struct View {
     pub(crate) deleted_job_pods: BTreeMap<String, Vec<Timestamp>>,
     /// Why the pods or the ReplicaSet of these objects could not be created.
     pub(crate) create_failures: BTreeMap<Key, String>,
+    /// The ReplicaSets that a failed write keeps from deleting pods, until their plan is empty.
+    pub(crate) blocked_sets: BTreeSet<Key>,
     /// `--default-local-storage-path`, if it is set.
     pub(crate) storage_path: Option<String>,
     /// Whether `--disable-autoscaler` is set.
@@ -215,6 +219,13 @@ impl View {
                 let key = volume_key(&id);
                 self.records.pause(&key, now);
                 vec![ObjectChange::Record(key)]
+            }
+            Event::DeletionsBlocked(key) => {
+                if self.blocked_sets.insert(key.clone()) {
+                    vec![ObjectChange::Object(key, None)]
+                } else {
+                    Vec::new()
+                }
             }
             Event::CreateFailure(key, message) => {
                 // Compare only the presence, because each message contains a different generated name.
