@@ -471,12 +471,25 @@ proptest! {
     }
 }
 
-/// Applies each queued plan, and returns the highest number of pods after any of them.
-fn pods_at_peak(cluster: &mut Simulation) -> usize {
-    let mut peak = cluster.non_terminating_pod_count();
+/// The number of pods if all ReplicaSets created their missing pods before any deleted its surplus.
+fn possible_pods(cluster: &Simulation) -> u64 {
+    let mut total = 0;
+    for set in cluster.list(Kind::ReplicaSet.resource()) {
+        let pods = cluster.list(POD).into_iter().filter(|pod| {
+            pod["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"]
+                && pod["metadata"]["deletionTimestamp"].is_null()
+        });
+        total += set["spec"]["replicas"].as_u64().unwrap().max(pods.count() as u64);
+    }
+    total
+}
+
+/// Applies each queued plan, and returns the highest number of possible pods after any of them.
+fn possible_pods_at_peak(cluster: &mut Simulation) -> u64 {
+    let mut peak = 0;
     cluster.deliver(usize::MAX);
     while cluster.step() {
-        peak = peak.max(cluster.non_terminating_pod_count());
+        peak = peak.max(possible_pods(cluster));
         cluster.deliver(usize::MAX);
     }
     peak
@@ -484,33 +497,30 @@ fn pods_at_peak(cluster: &mut Simulation) -> usize {
 
 #[test]
 fn a_new_pod_waits_until_a_shrunk_replica_set_has_deleted_its_own() {
-    // ReplicaSets are planned in the order of their names, so some of these put the new one first.
-    for version in 2..10 {
-        let mut cluster = Simulation::new();
-        cluster.create(Kind::Deployment, deployment(2, json!(0), json!(1)));
-        cluster.run();
+    let mut cluster = Simulation::new();
+    cluster.create(Kind::Deployment, deployment(2, json!(0), json!(1)));
+    cluster.run();
 
-        set_image(&mut cluster, &format!("v{version}"));
-        assert_eq!(pods_at_peak(&mut cluster), 2, "v{version}");
-        assert_eq!(sets(&cluster)[1].replicas, 1, "v{version}");
-    }
+    set_image(&mut cluster, "v2");
+    assert_eq!(possible_pods_at_peak(&mut cluster), 2);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 1), revision(2, "v2", 1)]);
 }
 
 #[test]
 fn a_rollout_also_waits_for_a_replica_set_whose_pod_was_refused() {
-    for version in 2..10 {
-        let mut cluster = Simulation::new();
-        cluster.create(Kind::Deployment, deployment(5, json!(0), json!(3)));
-        cluster.run();
+    let mut cluster = Simulation::new();
+    cluster.create(Kind::Deployment, deployment(5, json!(0), json!(3)));
+    cluster.run();
 
-        cluster.refused = Some(POD);
-        let pod = cluster.pod_names().remove(0);
-        cluster.delete(POD, &pod);
-        cluster.retry();
-        set_image(&mut cluster, &format!("v{version}"));
-        cluster.refused = None;
-        assert_eq!(pods_at_peak(&mut cluster), 5, "v{version}");
-    }
+    cluster.refused = Some(POD);
+    let pod = cluster.pod_names().remove(0);
+    cluster.delete(POD, &pod);
+    cluster.retry();
+
+    set_image(&mut cluster, "v2");
+    cluster.refused = None;
+    assert_eq!(possible_pods_at_peak(&mut cluster), 5);
+    assert_eq!(sets(&cluster), [revision(1, "v1", 2), revision(2, "v2", 3)]);
 }
 
 #[test]
@@ -539,6 +549,9 @@ fn a_rollout_does_not_wait_for_the_pods_of_a_terminating_replica_set() {
     let old = cluster.list(Kind::ReplicaSet.resource())[0]["metadata"]
         .text("name")
         .to_string();
+    cluster.edit(Kind::ReplicaSet.resource(), &old, |set| {
+        set["metadata"]["finalizers"] = json!(["example.com/keep"])
+    });
     cluster.delete(Kind::ReplicaSet.resource(), &old);
     set_image(&mut cluster, "v2");
     cluster.run();
