@@ -213,9 +213,9 @@ pub(crate) fn match_conditions(
         }
     }
 
-    match &errors[..] {
-        [] => Ok(true),
-        [only] => Err(Fault::Failed(only.clone())),
-        _ => Err(Fault::Failed(format!("[{}]", errors.join(", ")))),
+    if errors.is_empty() {
+        Ok(true)
+    } else {
+        Err(Fault::Failed(svcnet_api::field::aggregate(&errors)))
     }
 }

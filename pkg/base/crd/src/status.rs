@@ -109,10 +109,7 @@ fn accept_names(requested: &Names, accepted: &mut Names, others: &[&Definition])
 
     let mut problems: Vec<String> = Vec::new();
     for name in &requested.short_names {
-        if !accepted.short_names.contains(name)
-            && is_resource_taken(name, others)
-            && !problems.contains(&in_use_message(name))
-        {
+        if !accepted.short_names.contains(name) && is_resource_taken(name, others) {
             problems.push(in_use_message(name));
         }
     }
@@ -120,13 +117,9 @@ fn accept_names(requested: &Names, accepted: &mut Names, others: &[&Definition])
     if problems.is_empty() {
         accepted.short_names.clone_from(&requested.short_names);
     } else {
-        let message = match &problems[..] {
-            [one] => one.clone(),
-            many => format!("[{}]", many.join(", ")),
-        };
         conflict = Some(NameConflict {
             reason: "ShortNamesConflict",
-            message,
+            message: svcnet_api::field::aggregate(&problems),
         });
     }
 

@@ -1,5 +1,6 @@
 //! Field paths and field errors, with the messages of k8s.io/apimachinery, pkg/util/validation/field.
 
+use std::collections::HashSet;
 use std::fmt::{self, Write as _};
 
 use serde_json::{Value, json};
@@ -148,15 +149,10 @@ impl FieldError {
         Self::new(path, Problem::TooMany(count, max), "")
     }
 
-    /// Formats a list of errors. Multiple errors are enclosed in brackets.
+    /// Formats a list of errors with [`aggregate`].
     pub fn list(errors: &[Self]) -> String {
-        match errors {
-            [one] => one.to_string(),
-            many => {
-                let texts: Vec<String> = many.iter().map(ToString::to_string).collect();
-                format!("[{}]", texts.join(", "))
-            }
-        }
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        aggregate(&messages)
     }
 
     /// The entry in `Status.details.causes`.
@@ -226,9 +222,35 @@ fn format_go_value(value: &Value) -> String {
     }
 }
 
+/// Joins error messages as Kubernetes' `errors.Aggregate` does: each only once, and in brackets if several
+/// differ.
+pub fn aggregate(messages: &[String]) -> String {
+    let mut seen = HashSet::new();
+    let distinct: Vec<&str> = messages
+        .iter()
+        .map(String::as_str)
+        .filter(|message| seen.insert(*message))
+        .collect();
+
+    match distinct[..] {
+        [only] => only.to_string(),
+        _ => format!("[{}]", distinct.join(", ")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_error_is_listed_once() {
+        let error = |name| FieldError::forbidden(FieldPath::new(name), "no");
+        assert_eq!(FieldError::list(&[error("a"), error("a")]), "a: Forbidden: no");
+        assert_eq!(
+            FieldError::list(&[error("b"), error("a"), error("b")]),
+            "[b: Forbidden: no, a: Forbidden: no]"
+        );
+    }
 
     #[test]
     fn errors_read_like_those_of_kube_apiserver() {

@@ -1,8 +1,6 @@
 //! Applies the LimitRanges of a namespace to Pods and PersistentVolumeClaims (kube-apiserver's admission
 //! plugin `LimitRanger`).
 
-use std::collections::HashSet;
-
 use serde_json::Value;
 use svcnet_api::quota::{declared, listed};
 use svcnet_api::registry::by_resource;
@@ -82,15 +80,10 @@ pub(super) fn check(
             }
         }
 
-        // Several containers may have the same violation.
-        let mut seen = HashSet::new();
-        violations.retain(|violation| seen.insert(violation.clone()));
-        let why = match &violations[..] {
-            [] => continue,
-            [only] => only.clone(),
-            all => format!("[{}]", all.join(", ")),
-        };
-        return Err(ApiError::forbidden(request.kind, &request.name, &why));
+        if !violations.is_empty() {
+            let why = svcnet_api::field::aggregate(&violations);
+            return Err(ApiError::forbidden(request.kind, &request.name, &why));
+        }
     }
 
     Ok(())
