@@ -96,9 +96,9 @@ pub(super) fn time_part<'a>(
     context: &mut Context,
 ) -> Result<Value<'a>> {
     let (timestamp, offset) = match (function, arguments) {
-        (F::Hours, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / (3600 * SECOND))),
-        (F::Minutes, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / (60 * SECOND))),
-        (F::Seconds, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / SECOND)),
+        (F::Hours, [Value::Duration(nanoseconds)]) => return Ok(whole_units(*nanoseconds, 3600 * SECOND)),
+        (F::Minutes, [Value::Duration(nanoseconds)]) => return Ok(whole_units(*nanoseconds, 60 * SECOND)),
+        (F::Seconds, [Value::Duration(nanoseconds)]) => return Ok(whole_units(*nanoseconds, SECOND)),
         (F::Milliseconds, [Value::Duration(nanoseconds)]) => return Ok(Value::Int(nanoseconds / 1_000_000)),
         (_, [Value::Timestamp(timestamp)]) => (*timestamp, 0),
         (_, [Value::Timestamp(timestamp), Value::String(zone)]) => {
@@ -124,6 +124,18 @@ pub(super) fn time_part<'a>(
         F::Seconds => time.second().into(),
         _ => time.millisecond().into(),
     }))
+}
+
+/// cel-go truncates the float of Go's `Duration.Hours`, `Minutes` or `Seconds`. For a long duration that is a
+/// few nanoseconds short of a whole unit, that float is already rounded up.
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    reason = "the quotient and the remainder are far below 2^53"
+)]
+fn whole_units<'a>(nanoseconds: i64, unit: i64) -> Value<'a> {
+    let units = (nanoseconds / unit) as f64 + (nanoseconds % unit) as f64 / unit as f64;
+    Value::Int(units as i64)
 }
 
 /// The zone is a name, or an offset such as `-08:00`.
