@@ -79,6 +79,10 @@ fn default(new: &mut Value, old: Option<&Value>) {
         let rolling = ensure_object(&mut new["spec"]["updateStrategy"], "rollingUpdate");
         set_default(rolling, "maxUnavailable", 1);
         set_default(rolling, "maxSurge", 0);
+    } else if let Some(Value::Object(rolling)) = new["spec"]["updateStrategy"].get_mut("rollingUpdate") {
+        // Kubernetes' internal type has no pointers here, so both fields are returned with their zero value.
+        set_default(rolling, "maxUnavailable", 0);
+        set_default(rolling, "maxSurge", 0);
     }
     template::default(&mut new["spec"]);
 
@@ -188,6 +192,23 @@ mod tests {
 
     fn generation(set: &Value) -> Value {
         set["metadata"]["annotations"][GENERATION].clone()
+    }
+
+    #[test]
+    fn unused_rolling_update_limits_default_to_zero() {
+        for (given, expected) in [
+            (json!(null), json!(null)),
+            (json!({}), json!({"maxSurge": 0, "maxUnavailable": 0})),
+            (
+                json!({"maxSurge": 2}),
+                json!({"maxSurge": 2, "maxUnavailable": 0}),
+            ),
+        ] {
+            let strategy = json!({"type": "OnDelete", "rollingUpdate": given});
+            let mut set = json!({"metadata": {}, "spec": {"updateStrategy": strategy}});
+            default(&mut set, None);
+            assert_eq!(set["spec"]["updateStrategy"]["rollingUpdate"], expected);
+        }
     }
 
     #[test]
