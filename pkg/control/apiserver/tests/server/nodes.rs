@@ -257,6 +257,23 @@ async fn a_node_reads_what_its_pods_and_their_volumes_refer_to() {
         403
     );
 
+    for (namespace, is_allowed) in [("", true), ("default", false)] {
+        let review = json!({"spec": {
+            "user": "system:node:n1",
+            "groups": ["system:nodes"],
+            "resourceAttributes": {
+                "verb": "get", "resource": "persistentvolumes", "namespace": namespace, "name": "disk",
+            },
+        }});
+        let review = create(
+            &server,
+            "/apis/authorization.k8s.io/v1/subjectaccessreviews",
+            review,
+        )
+        .await;
+        assert_eq!(review["status"]["allowed"], is_allowed, "{namespace:?}");
+    }
+
     let status = format!("{DEFAULT}/persistentvolumeclaims/data/status");
     let expanded = json!({"status": {"capacity": {"storage": "2Gi"}}});
     assert_eq!(own.patch(&status, &expanded).await.code, 200);

@@ -208,6 +208,8 @@ impl NodeAuthorizer {
             {
                 self.is_used(node, resource, namespace, name)
             }
+            // An access review can name a namespace for any resource.
+            ("", "persistentvolumes", Subresource::None) if !namespace.is_empty() => false,
             ("", "persistentvolumes", Subresource::None) if verb == Some(Verb::Get) => {
                 self.needs_volume(node, name)
             }
