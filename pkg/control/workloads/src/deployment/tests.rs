@@ -541,6 +541,25 @@ fn a_rollout_continues_if_old_pods_cannot_be_deleted() {
 }
 
 #[test]
+fn a_rollout_continues_if_the_status_of_an_old_replica_set_is_refused() {
+    let mut cluster = Simulation::new();
+    cluster.create(Kind::Deployment, deployment(2, json!(0), json!(1)));
+    cluster.run();
+
+    let old = cluster.list(Kind::ReplicaSet.resource())[0]["metadata"]
+        .text("name")
+        .to_string();
+    cluster.frozen_status = Some(old.clone());
+    set_image(&mut cluster, "v2");
+    cluster.retry();
+    assert_eq!(sets(&cluster), [revision(1, "v1", 1), revision(2, "v2", 1)]);
+
+    cluster.delete(Kind::ReplicaSet.resource(), &old);
+    cluster.run();
+    assert!(cluster.controller.view.blocked_sets.is_empty());
+}
+
+#[test]
 fn a_rollout_does_not_wait_for_the_pods_of_a_terminating_replica_set() {
     let mut cluster = Simulation::new();
     cluster.create(Kind::Deployment, deployment(2, json!(0), json!(1)));

@@ -191,6 +191,9 @@ impl Simulation {
         };
 
         match *method {
+            Method::PATCH if has_subresource && self.frozen_status.as_ref() == Some(&key.name) => {
+                failure(403, "Forbidden", "the status is protected")
+            }
             Method::PATCH => self.handle_patch(resource, stored, &body, has_subresource),
             Method::DELETE => self.handle_delete(resource, &key, stored, &body),
             _ => Reply::ok(stored),

@@ -58,6 +58,8 @@ pub(crate) struct Simulation {
     pub(crate) refused: Option<ResourceName>,
     /// The API refuses to delete objects of this kind.
     pub(crate) undeletable: Option<ResourceName>,
+    /// The API refuses to write the status of the object with this name.
+    pub(crate) frozen_status: Option<String>,
     pub(crate) is_namespace_terminating: bool,
 }
 
@@ -113,6 +115,7 @@ impl Simulation {
             log: Vec::new(),
             refused: None,
             undeletable: None,
+            frozen_status: None,
             is_namespace_terminating: false,
         };
 
