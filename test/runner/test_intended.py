@@ -114,6 +114,8 @@ def custom_resources():
     yield only("apply status", "", "conflicts in Kubernetes only", f"{CONFLICT}: .spec.a", "500 internal error")
     yield causes("apply status", conflicts(".spec.a", ".status.a", ".status.b"), conflicts(".status.b"))
     yield causes("apply status", conflicts(".spec.a", ".spec.b"), conflicts(".spec.b"))
+    yield only("apply status", "", "conflicts in Kubernetes only", f"{CONFLICT}: .metadata.labels", "accepts")
+    yield differs("apply status", f"managedFields.{V1}.f:metadata", {"f:labels": {}}, ...)
 
 
 def expressions():

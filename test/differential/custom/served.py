@@ -14,6 +14,8 @@ from .definitions import KIND, PLURAL
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
 PATCHES = {"merge patch": MERGE, "JSON patch": "application/json-patch+json"}
+# The fields that `write` in parts/custom.py sets.
+WRITTEN_METADATA = ("labels", "finalizers")
 LONG_AGO = "2001-01-01T00:00:00Z"
 
 Answers = tuple[Answer, Answer]
@@ -164,6 +166,27 @@ class Served:
 
     def request(self, step: Step) -> Answers:
         """`step.target` is `VERSION[/NAME[/SUBRESOURCE]][?QUERY]`, and `step.action` may end in `as MANAGER`."""
+        reference = self.both.kubernetes.client
+        return self.ask(reference, self.without_discarded_metadata(step)), self.ask(self.both.svcnet.client, step)
+
+    def without_discarded_metadata(self, step: Step) -> Step:
+        """For a status write, the equivalent one that leaves kube-apiserver's metadata as it is.
+
+        A status write discards metadata, but 1.34 still tracks its owners and conflicts. 1.36 does not
+        (`GetResetFields` in status_strategy.go).
+        """
+        version, *below = step.target.partition("?")[0].split("/")
+        if below[1:] != ["status"] or not isinstance(step.body, dict):
+            return step
+
+        body = {field: value for field, value in step.body.items() if field != "metadata"}
+        if step.action.startswith("replace"):
+            stored = self.both.kubernetes.client.ask("GET", f"{self.collection(version)}/{below[0]}").body
+            metadata = stored.get("metadata", {})
+            body["metadata"] = {field: metadata[field] for field in WRITTEN_METADATA if field in metadata}
+        return Step(step.action, step.target, body)
+
+    def ask(self, client: Client, step: Step) -> Answer:
         action, _, writer = step.action.partition(" as ")
         path, _, query = step.target.partition("?")
         version, *below = path.split("/")
@@ -171,21 +194,21 @@ class Served:
         url = "/".join((self.collection(version), *([] if action == "create" else below))) + f"?{query}"
 
         if action in PATCHES:
-            return self.both.ask("PATCH", url, step.body, PATCHES[action])
+            return client.ask("PATCH", url, step.body, PATCHES[action])
         if action in ("get", "table"):
-            return self.each(lambda client: client.ask("GET", url, accept=TABLE if action == "table" else JSON))
+            return client.ask("GET", url, accept=TABLE if action == "table" else JSON)
         if action == "delete":
-            return self.both.ask("DELETE", url)
+            return client.ask("DELETE", url)
 
         body = {"apiVersion": f"{self.group}/{version}", "kind": KIND} | step.body
         if below[-1] == "scale":
             body |= {"apiVersion": "autoscaling/v1", "kind": "Scale"}
         body["metadata"] = step.body.get("metadata", {}) | {"name": below[0]}
         if action == "create":
-            return self.both.ask("POST", url, body)
+            return client.ask("POST", url, body)
         if action == "apply":
-            return self.both.ask("PATCH", url, body, APPLY)
-        return self.each(partial(replace, url, body))
+            return client.ask("PATCH", url, body, APPLY)
+        return replace(url, body, client)
 
 
 def replace(url: str, body: Json, client: Client) -> Answer:
