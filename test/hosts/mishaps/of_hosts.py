@@ -56,6 +56,12 @@ class Reinstall(Mishap):
             return None
         return self.loss_of("data") if self.variant == "data" else self.failure_seen_by_peer()
 
+    def facts(self) -> list[Cause]:
+        # `uninstall` has removed one of the three members.
+        if self.variant == "uninstall" and self.cluster.has_etcd:
+            return [Cause(self.node, ("EtcdTwoMembers",))]
+        return super().facts()
+
     def recover(self) -> None:
         if self.variant == "data":
             self.server.stop()
