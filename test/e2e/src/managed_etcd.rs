@@ -49,8 +49,10 @@ pub enum Phase {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct StateFile {
     phase: Phase,
+    member_id: Option<u64>,
 }
 
 /// The connections that a host's firewall drops.
@@ -143,6 +145,10 @@ impl ManagedEtcd {
         Some(serde_json::from_str::<StateFile>(&text).unwrap().phase)
     }
 
+    pub fn member_id(&self) -> Option<u64> {
+        serde_json::from_str::<StateFile>(&self.state()).ok()?.member_id
+    }
+
     /// The member's process, or the private one of a founding.
     pub fn pid(&self) -> Option<Pid> {
         let flag = format!("--data-dir={}/", self.directory.display());
@@ -188,6 +194,18 @@ impl ManagedEtcd {
             "table {FIREWALL_TABLE} {{
                chain input {{ type filter hook input priority 0; {input} }}
                chain output {{ type filter hook output priority 0; {output} }}
+             }}"
+        ));
+    }
+
+    /// Drops the packets between this member and the one at `address`, until [`Self::unblock`].
+    pub fn block_peer(&self, address: IpAddr) {
+        self.nft(&format!(
+            "table {FIREWALL_TABLE} {{
+               chain input {{
+                 type filter hook input priority 0;
+                 ip saddr {address} tcp dport {PEER_PORT} drop; ip saddr {address} tcp sport {PEER_PORT} drop;
+               }}
              }}"
         ));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -33,6 +34,8 @@ pub(crate) struct Cluster {
     /// The client addresses of the voters, which `config` resolves to.
     voters: Arc<Mutex<Vec<SocketAddr>>>,
     clients: Mutex<BTreeMap<SocketAddr, Arc<EtcdAdmin>>>,
+    /// The number of calls of [`Self::next_admin`].
+    turn: AtomicUsize,
 }
 
 impl Cluster {
@@ -43,6 +46,7 @@ impl Cluster {
             config: tls::client_config(directory, Arc::new(move || resolved.lock().clone())),
             voters,
             clients: Mutex::default(),
+            turn: AtomicUsize::new(0),
         }
     }
 
@@ -73,6 +77,24 @@ impl Cluster {
     ) -> anyhow::Result<Arc<EtcdAdmin>> {
         let voter = view.healthy_voter(except).context("no member is healthy")?;
         self.admin(record, voter)
+    }
+
+    /// Like [`Self::any_admin`], but each call selects the next voter.
+    ///
+    /// A member refuses to add or remove others while it considers a peer inactive. A late error of an old
+    /// connection can cause that until the next reconnection (`peerStatus` in etcd's rafthttp), so a retry
+    /// must go to another member.
+    pub(crate) fn next_admin(
+        &self,
+        record: &Record,
+        view: &View,
+        except: Option<u64>,
+    ) -> anyhow::Result<Arc<EtcdAdmin>> {
+        let voters: Vec<&Peer> = view.healthy_voters(except).collect();
+        ensure!(!voters.is_empty(), "no member is healthy");
+
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        self.admin(record, voters[turn % voters.len()])
     }
 
     /// Finds the members, starting from the recorded ones, and queries each. It takes a few seconds at most.

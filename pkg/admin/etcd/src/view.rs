@@ -78,8 +78,12 @@ impl View {
 
     /// A healthy voter, through which the cluster can be changed.
     pub(crate) fn healthy_voter(&self, except: Option<u64>) -> Option<&Peer> {
+        self.healthy_voters(except).next()
+    }
+
+    pub(crate) fn healthy_voters(&self, except: Option<u64>) -> impl Iterator<Item = &Peer> {
         self.voters()
-            .find(|member| member.is_healthy() && Some(member.peer.id) != except)
+            .filter(move |member| member.is_healthy() && Some(member.peer.id) != except)
             .map(|member| &member.peer)
     }
 

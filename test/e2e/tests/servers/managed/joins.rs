@@ -9,7 +9,7 @@ use svcnet_e2e::managed_etcd::{Direction, Milestone, Moment, PEER_PORT};
 use super::api::Writer;
 use super::host::Host;
 use super::sandbox::{self, note, poll, seeded_random};
-use super::servers::{await_exclusion, await_members};
+use super::servers::{await_exclusion, await_members, three_servers};
 
 #[test]
 fn a_refused_join_leaves_no_member() {
@@ -72,6 +72,52 @@ fn slow_a_join_with_a_blocked_peer_port_leaves_no_member() {
         joiner.join(&first);
         await_members(&[&first, &joiner]);
         writer.assert_stored(&joiner.api());
+    });
+}
+
+/// A member refuses new ones while it considers a peer inactive, which can last although the peer works.
+#[test]
+fn a_join_continues_with_another_member_if_one_refuses() {
+    sandbox::run(|| {
+        let mut servers = three_servers();
+        // A joiner starts with the lowest ID, which must be that of a follower.
+        servers.sort_by_key(|server| server.etcd.member_id().unwrap());
+        let leader = loop {
+            let report = await_members(&servers.each_ref());
+            let leader = report.leader().unwrap().name.clone();
+            if leader != servers[0].name {
+                break leader;
+            }
+            servers[0].stop();
+            servers[0].etcd.kill();
+            poll("another member is the leader", || {
+                let report = servers[1].members()?;
+                ensure!(
+                    report.leader().is_some_and(|new| new.name != leader),
+                    "{report:?}"
+                );
+                Ok(())
+            });
+            servers[0].start(&[]);
+        };
+
+        let [refusing, second, third] = &servers;
+        let follower = if second.name == leader { third } else { second };
+        let failures = || {
+            let log = fs::read_to_string(refusing.etcd.log_path()).unwrap();
+            log.matches("peer became inactive").count()
+        };
+        let failures_before = failures();
+        refusing.etcd.block_peer(follower.address.into());
+        poll("the member considers its peer inactive", || {
+            ensure!(failures() > failures_before, "it has logged no failure");
+            Ok(())
+        });
+
+        let mut joiner = Host::server(4);
+        joiner.join(refusing);
+        refusing.etcd.unblock();
+        await_members(&[refusing, second, third, &joiner]);
     });
 }
 
