@@ -198,7 +198,7 @@ impl ManagedEtcd {
         ));
     }
 
-    /// Drops the packets between this member and the one at `address`, until [`Self::unblock`].
+    /// Drops the packets that arrive from `address` on connections between peers, until [`Self::unblock`].
     pub fn block_peer(&self, address: IpAddr) {
         self.nft(&format!(
             "table {FIREWALL_TABLE} {{

@@ -81,16 +81,11 @@ impl Cluster {
 
     /// Like [`Self::any_admin`], but each call selects the next voter.
     ///
-    /// A member refuses to add or remove others while it considers a peer inactive. A late error of an old
-    /// connection can cause that until the next reconnection (`peerStatus` in etcd's rafthttp), so a retry
-    /// must go to another member.
-    pub(crate) fn next_admin(
-        &self,
-        record: &Record,
-        view: &View,
-        except: Option<u64>,
-    ) -> anyhow::Result<Arc<EtcdAdmin>> {
-        let voters: Vec<&Peer> = view.healthy_voters(except).collect();
+    /// A member may refuse a learner while it considers a peer inactive. A late error of an old connection
+    /// can cause that until the next reconnection (`peerStatus` in etcd's rafthttp), so a retry must go to
+    /// another member. Removals do not use this: there, one member's refusal may protect the quorum.
+    pub(crate) fn next_admin(&self, record: &Record, view: &View) -> anyhow::Result<Arc<EtcdAdmin>> {
+        let voters: Vec<&Peer> = view.healthy_voters(None).collect();
         ensure!(!voters.is_empty(), "no member is healthy");
 
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);

@@ -213,7 +213,7 @@ impl<'a> Joiner<'a> {
         }
 
         let own = self.record.identity.as_peer(0);
-        let admin = self.cluster.next_admin(&self.record, view, None)?;
+        let admin = self.cluster.next_admin(&self.record, view)?;
         admin
             .add_learner(&own.peer_url)
             .await

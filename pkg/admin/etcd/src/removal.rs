@@ -195,7 +195,7 @@ impl Removal {
             bail!("this host's lock on etcd has expired");
         }
 
-        let admin = self.cluster.next_admin(&self.record, &self.view, Some(id))?;
+        let admin = self.cluster.any_admin(&self.record, &self.view, Some(id))?;
         admin.remove(id).await?;
         Ok(Progress::Finished)
     }

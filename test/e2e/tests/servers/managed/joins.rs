@@ -77,10 +77,10 @@ fn slow_a_join_with_a_blocked_peer_port_leaves_no_member() {
 
 /// A member refuses new ones while it considers a peer inactive, which can last although the peer works.
 #[test]
-fn a_join_continues_with_another_member_if_one_refuses() {
+fn slow_a_join_continues_with_another_member_if_one_refuses() {
     sandbox::run(|| {
         let mut servers = three_servers();
-        // A joiner starts with the lowest ID, which must be that of a follower.
+        // A joiner first queries the member with the lowest ID, which must be a follower.
         servers.sort_by_key(|server| server.etcd.member_id().unwrap());
         let leader = loop {
             let report = await_members(&servers.each_ref());
@@ -103,9 +103,12 @@ fn a_join_continues_with_another_member_if_one_refuses() {
 
         let [refusing, second, third] = &servers;
         let follower = if second.name == leader { third } else { second };
+        let follower_id = format!("{:x}", follower.etcd.member_id().unwrap());
         let failures = || {
             let log = fs::read_to_string(refusing.etcd.log_path()).unwrap();
-            log.matches("peer became inactive").count()
+            log.lines()
+                .filter(|line| line.contains("peer became inactive") && line.contains(&follower_id))
+                .count()
         };
         let failures_before = failures();
         refusing.etcd.block_peer(follower.address.into());
@@ -116,6 +119,7 @@ fn a_join_continues_with_another_member_if_one_refuses() {
 
         let mut joiner = Host::server(4);
         joiner.join(refusing);
+        joiner.await_log("unhealthy cluster");
         refusing.etcd.unblock();
         await_members(&[refusing, second, third, &joiner]);
     });
