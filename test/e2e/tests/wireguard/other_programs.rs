@@ -348,7 +348,11 @@ fn slow_a_node_with_flannels_wireguard_exchanges_packets_of_both_families() {
         let data = flannel_annotation(&lab, "n1", tunnel.data_annotation);
         let data: serde_json::Value = serde_json::from_str(&data).unwrap();
         let peer_key = data["PublicKey"].as_str().unwrap();
-        assert_eq!(status(&lab, "n1")["key"], peer_key);
+        // The agent updates its status only once a second.
+        let reported_key = until("n1 reports its key", || {
+            status(&lab, "n1")["key"].as_str().map(str::to_string)
+        });
+        assert_eq!(reported_key, peer_key);
 
         let port = tunnel.port;
         let peer_address = flannel_annotation(&lab, "n1", tunnel.address_annotation);
