@@ -42,8 +42,6 @@ class Cause:
     ids: tuple[str, ...]
     # The host on which to run `status`, if the node cannot.
     witness: Node | None = None
-    # For a fact: it may precede the right answer, but is wrong in the last one.
-    is_passing: bool = False
 
     def matches(self, finding: Object) -> bool:
         # A renamed node keeps its first name as a prefix.
@@ -116,7 +114,6 @@ class Score:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         passing: set[str] = set()
         was_right = False
-        lasting = [cause, *(fact for fact in facts if not fact.is_passing)]
         while True:
             try:
                 named = named_causes(self.cluster, cause.witness or cause.node)
@@ -124,7 +121,7 @@ class Score:
             except RuntimeError as error:
                 named, answer, was_right = [], str(error), False
 
-            others = [finding for finding in named if not any(fact.matches(finding) for fact in lasting)]
+            others = [finding for finding in named if not any(fact.matches(finding) for fact in (cause, *facts))]
             # svcnet may have removed the cause since the previous answer.
             if was_right and not others:
                 self.right.append(step)
@@ -132,8 +129,7 @@ class Score:
                 return
 
             was_right = not others and any(map(cause.matches, named))
-            unexplained = [finding for finding in others if not any(fact.matches(finding) for fact in facts)]
-            is_wrong = not all(self._may_pass(finding, cause) for finding in unexplained)
+            is_wrong = not all(self._may_pass(finding, cause) for finding in others)
             if is_wrong or (not was_right and time.monotonic() > deadline):
                 break
             passing.update(finding["id"] for finding in others)

@@ -56,12 +56,6 @@ class Reinstall(Mishap):
             return None
         return self.loss_of("data") if self.variant == "data" else self.failure_seen_by_peer()
 
-    def facts(self) -> list[Cause]:
-        # `uninstall` has left two members. The other step stops one of them, which a peer takes seconds to notice.
-        if self.variant == "uninstall" and self.cluster.has_etcd:
-            return [Cause(self.node, ("EtcdTwoMembers",), is_passing=True)]
-        return super().facts()
-
     def recover(self) -> None:
         if self.variant == "data":
             self.server.stop()
