@@ -20,7 +20,7 @@ const CONTRIBUTORS_MAX: usize = 4;
 #[derive(Clone, Copy)]
 pub(super) struct Placement<'a> {
     pub is_root: bool,
-    /// The outermost list whose items have no old values.
+    /// The outermost list or map whose items have no old values.
     pub uncorrelatable: Option<&'a Location<'a>>,
     /// How often the value can occur in one object, if the schema bounds that.
     pub cardinality: Option<u64>,
@@ -208,9 +208,9 @@ pub(super) fn check_programs(
             Ok(programs) => programs.uses_old_self,
             Err(error) => error.uses_old_self,
         };
-        if uses_old_self && let Some(list) = placement.uncorrelatable {
+        if uses_old_self && let Some(parent) = placement.uncorrelatable {
             let detail =
-                format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
+                format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {parent}");
             report.invalid(path.child("rule"), &json!(rule.expression), detail);
         }
         if !uses_old_self && let Some(flag) = rule.optional_old_self {

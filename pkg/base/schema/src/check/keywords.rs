@@ -81,6 +81,12 @@ impl Checker<'_> {
 
             let child_shape = match (keyword, slot) {
                 (Keyword::Properties, Slot::Name(name)) => {
+                    // Kubernetes cannot correlate the fields of an unknown map type, which it also refuses.
+                    let map_type = schema.get(MAP_TYPE).and_then(Value::as_str);
+                    if !matches!(map_type, None | Some("granular" | "atomic")) {
+                        inner.placement.uncorrelatable.get_or_insert(location);
+                    }
+
                     let is_meta = META_FIELDS.contains(&name);
                     if is_meta && (scope.placement.is_root || schema.flag(EMBEDDED)) {
                         inner.is_in_meta = true;
