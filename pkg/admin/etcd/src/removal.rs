@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use futures::future::join_all;
 use svcnet_store::{LockError, MaintenanceLock};
 use tokio::time::sleep;
 
@@ -15,6 +16,7 @@ use crate::plan::exclusion::Exclusion;
 use crate::plan::removal::{self, Refusal, Step};
 use crate::plan::split;
 use crate::record::{Phase, Record};
+use crate::report::majority;
 use crate::view::View;
 use crate::{exclusion, founding, peers, process, tls};
 
@@ -188,6 +190,9 @@ impl Removal {
             return Ok(Progress::Advanced);
         }
 
+        if self.view.learner() != Some(id) {
+            self.confirm_remaining_quorum(id).await?;
+        }
         if let Some(lock) = &self.lock
             && !lock.is_held().await?
         {
@@ -198,6 +203,23 @@ impl Removal {
         let admin = self.cluster.any_admin(&self.record, &self.view, Some(id))?;
         admin.remove(id).await?;
         Ok(Progress::Finished)
+    }
+
+    /// A member that has lost its link to the leader still looks healthy until its election timeout, but
+    /// cannot serve a linearizable read.
+    async fn confirm_remaining_quorum(&self, id: u64) -> anyhow::Result<()> {
+        let reads = self
+            .view
+            .healthy_voters(Some(id))
+            .map(|voter| async { self.cluster.admin(&self.record, voter)?.current_members().await });
+        let confirmed = join_all(reads).await.into_iter().flatten().count();
+        let voters = self.view.voters().filter(|member| member.peer.id != id).count();
+        ensure!(
+            confirmed >= majority(voters),
+            "etcd would lose its quorum, because only {confirmed} of the other {voters} members reach the \
+             leader: check that the servers reach each other on etcd's peer port"
+        );
+        Ok(())
     }
 
     /// Takes the lock through a member that stays, so that it can be released afterwards.

@@ -1,7 +1,10 @@
 //! `svcnet etcd remove`, and what becomes of the removed server.
 
 use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
 
+use anyhow::ensure;
 use serde_json::Value;
 use svcnet_e2e::managed_etcd::{Phase, REJOIN_REMEDY};
 
@@ -13,6 +16,8 @@ use super::servers::{
 };
 
 const REMOVED: &str = "its member was removed";
+/// etcd itself refuses a removal until the members have been connected for five seconds.
+const SETTLING_TIME: Duration = Duration::from_secs(7);
 
 #[test]
 fn slow_the_exclusion_is_the_only_failure_of_a_removed_node() {
@@ -86,6 +91,45 @@ fn a_removal_is_refused_for_the_quorum_and_for_the_last_member() {
         await_members(&[&*third]);
         writers[2].await_write();
         assert_stored(third, &writers);
+    });
+}
+
+#[test]
+fn slow_a_removal_is_refused_if_the_other_members_have_just_lost_their_link() {
+    sandbox::run(|| {
+        let servers = three_servers();
+        let writers = start_writers(&servers);
+
+        for is_leader in [true, false] {
+            sleep(SETTLING_TIME);
+            let report = await_members(&servers.each_ref());
+            let leader = &report.leader().unwrap().name;
+            let mut order = servers.each_ref();
+            order.sort_by_key(|server| (server.name == *leader) != is_leader);
+            let [removed, second, third] = order;
+
+            second.etcd.block_peer(third.api_address().ip());
+            third.etcd.block_peer(second.api_address().ip());
+            removed.assert_refused(&["remove", &removed.name], "would lose its quorum");
+
+            second.etcd.unblock();
+            third.etcd.unblock();
+            assert_working(&servers, &writers);
+        }
+    });
+}
+
+#[test]
+fn slow_a_member_that_was_just_removed_has_not_failed() {
+    sandbox::run(|| {
+        let [first, _second, third] = &three_servers();
+        third.etcd_command(&["remove", "s3"]).text();
+        sandbox::poll("the status has two members", || {
+            let status = first.status().out;
+            assert!(!status.contains("EtcdMemberFailed"), "{status}");
+            ensure!(status.contains("[EtcdTwoMembers]"), "{status}");
+            Ok(())
+        });
     });
 }
 
