@@ -145,10 +145,15 @@ pub(super) fn etcd_path(flag: Option<&Path>) -> Option<PathBuf> {
 
 /// Serves the routes of a managed etcd.
 pub(super) fn attach(server: ApiServer, etcd: Handle) -> ApiServer {
-    server.with_managed_etcd(move |route| match route {
-        EtcdRoute::Invitation => etcd.invitation(),
-        EtcdRoute::PeerStatus => etcd.peer_status(),
-        _ => etcd.report(),
+    server.with_managed_etcd_async(move |route| {
+        let etcd = etcd.clone();
+        async move {
+            match route {
+                EtcdRoute::Invitation => etcd.invitation(),
+                EtcdRoute::PeerStatus => etcd.peer_status(),
+                _ => etcd.confirmed_report().await,
+            }
+        }
     })
 }
 

@@ -26,6 +26,9 @@ use crate::view::{ADDRESS_TAKEN, Health, Observed, View};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The two timeouts of [`Cluster::confirm`] add up to less than the six seconds that `svcnet status` waits.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
+const CONFIRM_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// etcd's metrics have about 150 kB.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
@@ -113,6 +116,30 @@ impl Cluster {
             view
         }
         .boxed()
+    }
+
+    /// Queries the healthy members of `view` again, because a view shows a silent member as healthy until the
+    /// next observation has timed out. It does not wait for members that are known to have failed.
+    pub(crate) async fn confirm(&self, record: &Record, mut view: View) -> View {
+        let healthy = view.members.iter_mut().filter(|member| member.is_healthy());
+        let have_failed = join_all(healthy.map(|member| async move {
+            member.health = match timeout(CONFIRM_TIMEOUT, self.probe(record, member.peer.clone())).await {
+                Ok(observed) => observed.health,
+                Err(_) => Health::Unreachable(format!("no response within {CONFIRM_TIMEOUT:?}")),
+            };
+            !member.is_healthy()
+        }))
+        .await;
+
+        // A member also stops when it is removed.
+        if have_failed.contains(&true)
+            && let Ok(admin) = self.any_admin(record, &view, None)
+            && let Ok(Ok(listed)) = timeout(CONFIRM_LIST_TIMEOUT, admin.known_members()).await
+        {
+            view.members
+                .retain(|member| listed.iter().any(|entry| entry.id == member.peer.id));
+        }
+        view
     }
 
     /// Finds the members through the one at `endpoint`, which may be missing from the record.

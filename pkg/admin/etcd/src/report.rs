@@ -231,7 +231,8 @@ impl Report {
             }
         }
 
-        if voters == 2 && has_quorum {
+        // No server can join while one of the two has failed.
+        if voters == 2 && self.voters().all(|member| member.state == State::Healthy) {
             problems.push(Problem::TwoMembers);
         }
         problems
@@ -469,6 +470,10 @@ mod tests {
         assert_eq!(report(&[Healthy]).problems(), []);
         assert_eq!(report(&[Healthy; 2]).problems(), [Problem::TwoMembers]);
         assert_eq!(report(&[Healthy; 3]).problems(), []);
+        assert_eq!(
+            report(&[Healthy, Unreachable]).problems(),
+            [failed("s2", "refused")]
+        );
     }
 
     #[test]

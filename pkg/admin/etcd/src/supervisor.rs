@@ -211,6 +211,14 @@ impl Handle {
         to_json(&self.0.report())
     }
 
+    /// Like [`Self::report`], but a member is healthy only if it responds now. It takes a few seconds if one
+    /// has just stopped responding.
+    pub async fn confirmed_report(&self) -> String {
+        let view = self.0.view.borrow().clone();
+        let view = self.0.cluster.confirm(&self.0.record(), view).await;
+        to_json(&self.0.report_of(&view))
+    }
+
     /// The JSON for a joining server. It contains the key of etcd's CA.
     pub fn invitation(&self) -> String {
         let record = self.0.record();
@@ -268,8 +276,11 @@ impl Shared {
     }
 
     fn report(&self) -> Report {
+        self.report_of(&self.view.borrow())
+    }
+
+    fn report_of(&self, view: &View) -> Report {
         let record = self.record();
-        let view = self.view.borrow();
         view.report(&record, &self.fsyncs.lock())
             .with_own_crash(self.crash.lock().clone())
     }

@@ -305,7 +305,19 @@ impl ApiServer {
     /// Serves the JSON that `respond` returns at `/svcnet/v1/etcd` and below, also while etcd has no quorum.
     #[must_use]
     pub fn with_managed_etcd(self, respond: impl Fn(EtcdRoute) -> String + Send + Sync + 'static) -> Self {
-        let routes = managed_etcd::Routes::new(&self.server.authority, Box::new(respond));
+        self.with_managed_etcd_async(move |route| std::future::ready(respond(route)))
+    }
+
+    /// Like [`Self::with_managed_etcd`], for responses that need I/O.
+    #[must_use]
+    pub fn with_managed_etcd_async<F>(self, respond: impl Fn(EtcdRoute) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = String> + Send + 'static,
+    {
+        let routes = managed_etcd::Routes::new(
+            &self.server.authority,
+            Box::new(move |route| Box::pin(respond(route))),
+        );
         _ = self.server.managed_etcd.set(routes);
         self
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use futures::future::BoxFuture;
 use sha2::{Digest as _, Sha256};
 use svcnet_store::{CollectionSpec, Contents, EtcdConfig, Store};
 
@@ -29,25 +30,24 @@ pub enum EtcdRoute {
     PeerStatus,
 }
 
+type Responder = Box<dyn Fn(EtcdRoute) -> BoxFuture<'static, String> + Send + Sync>;
+
 pub(crate) struct Routes {
-    respond: Box<dyn Fn(EtcdRoute) -> String + Send + Sync>,
+    respond: Responder,
     /// Only the hash is compared, so the time of a comparison reveals nothing about the token.
     peer_token_sha256: [u8; 32],
 }
 
 impl Routes {
-    pub(crate) fn new(
-        authority: &Authority,
-        respond: Box<dyn Fn(EtcdRoute) -> String + Send + Sync>,
-    ) -> Self {
+    pub(crate) fn new(authority: &Authority, respond: Responder) -> Self {
         Self {
             respond,
             peer_token_sha256: Sha256::digest(token_of(authority)).into(),
         }
     }
 
-    pub(crate) fn respond(&self, route: EtcdRoute) -> String {
-        (self.respond)(route)
+    pub(crate) async fn respond(&self, route: EtcdRoute) -> String {
+        (self.respond)(route).await
     }
 
     pub(crate) fn is_peer_token(&self, token: &str) -> bool {
@@ -174,7 +174,7 @@ mod tests {
         assert!(!dir.path().join("pki").exists());
 
         let authority = Authority::open(&dir.path().join("pki"), DEFAULT_CERTIFICATE_LIFETIME).unwrap();
-        let routes = Routes::new(&authority, Box::new(|_| String::new()));
+        let routes = Routes::new(&authority, Box::new(|_| Box::pin(async { String::new() })));
         assert!(routes.is_peer_token(&peer_token(dir.path()).unwrap()));
         assert!(!routes.is_peer_token(&format!("K10{}::peer:", authority.sha256_hex())));
     }

@@ -149,6 +149,8 @@ fn needs_inspection(response: &Response, directory: &Directory) -> bool {
 fn may_be_transient(problem: &Problem, report: &Report) -> bool {
     let mut members = report.members.iter();
     match problem {
+        // A member keeps its leader for an election timeout after the quorum is lost.
+        Problem::MemberFailed { .. } if has_healthy_minority(report) => true,
         // An election may have ended between the responses of two members.
         Problem::MemberFailed { name, .. } => {
             members.any(|member| member.name == *name && member.state == State::Leaderless)
@@ -159,6 +161,15 @@ fn may_be_transient(problem: &Problem, report: &Report) -> bool {
         Problem::TwoMembers => members.any(|member| member.role == Role::Learner),
         _ => false,
     }
+}
+
+fn has_healthy_minority(report: &Report) -> bool {
+    let voters = report
+        .members
+        .iter()
+        .filter(|member| member.role != Role::Learner);
+    let healthy = voters.clone().filter(|member| member.state == State::Healthy);
+    (1..=voters.count() / 2).contains(&healthy.count())
 }
 
 async fn inspect(data_dir: &Path) -> anyhow::Result<Option<Report>> {

@@ -178,6 +178,20 @@ async fn a_third_server_is_not_advised_when_one_has_just_joined() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_lost_quorum_is_reported_before_the_leader_has_stepped_down() {
+    let old = report_json(&[Healthy, Unreachable]);
+    let new = report_json(&[Leaderless, Unreachable]);
+    let (found, requests) = read_with_renewal(&old, &new).await;
+    assert_eq!((found[0], requests), (Id::EtcdQuorumLost, 2));
+
+    // The reporter may be the only one that cannot reach the member.
+    assert_eq!(
+        read_with_renewal(&old, &old).await,
+        (vec![Id::EtcdMemberFailed], 2)
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_recheck_keeps_the_finding() {
     let old = report_json(&[Healthy, Healthy, Leaderless]);
     // A page that is not JSON counts as an absent route.

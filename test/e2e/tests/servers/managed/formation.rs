@@ -1,13 +1,15 @@
 //! Three servers form a cluster, and outlast the loss of one.
 
 use anyhow::ensure;
-use svcnet_e2e::managed_etcd::{MemberState, Phase};
+use svcnet_e2e::managed_etcd::{CLIENT_PORT, Direction, MemberState, PEER_PORT, Phase};
 
 use super::access;
 use super::api::Writer;
 use super::host::{Host, Role};
 use super::sandbox::{self, poll};
-use super::servers::{assert_stored, assert_working, join_together, start_writers, three_servers};
+use super::servers::{
+    assert_stored, assert_working, await_members, join_together, start_writers, three_servers,
+};
 
 #[test]
 fn three_servers_form_a_cluster_that_is_closed_to_others() {
@@ -56,6 +58,27 @@ fn any_one_of_three_servers_can_be_lost() {
             servers[index].start(&["--cluster-init"]);
             assert_working(&servers, &writers);
         }
+    });
+}
+
+#[test]
+fn slow_status_does_not_count_on_a_member_that_has_just_gone_silent() {
+    sandbox::run(|| {
+        let [mut first, mut second] = [1, 2].map(Host::server);
+        first.start(&["--cluster-init"]);
+        second.join(&first);
+        await_members(&[&first, &second]);
+        first.await_finding("EtcdTwoMembers");
+
+        // As after a power cut, connections time out instead of being refused.
+        second.etcd.block(CLIENT_PORT, Direction::Both);
+        second.etcd.block(PEER_PORT, Direction::Both);
+        let status = first.status().out;
+        assert!(status.contains("[EtcdQuorumLost]"), "{status}");
+        assert!(!status.contains("EtcdTwoMembers"), "{status}");
+
+        second.etcd.unblock();
+        first.await_finding("EtcdTwoMembers");
     });
 }
 

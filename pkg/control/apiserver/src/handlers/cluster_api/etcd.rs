@@ -13,11 +13,11 @@ use crate::managed_etcd::EtcdRoute;
 use crate::server::Server;
 
 pub(super) async fn report(State(server): State<Arc<Server>>) -> Result<Response, ErrorResponse> {
-    respond(&server, EtcdRoute::Report)
+    respond(&server, EtcdRoute::Report).await
 }
 
 pub(super) async fn peer_status(State(server): State<Arc<Server>>) -> Result<Response, ErrorResponse> {
-    respond(&server, EtcdRoute::PeerStatus)
+    respond(&server, EtcdRoute::PeerStatus).await
 }
 
 pub(super) async fn invitation(
@@ -30,12 +30,12 @@ pub(super) async fn invitation(
         return Err(forbidden(&caller, "get", "/svcnet/v1/etcd/join").into());
     }
 
-    let response = respond(&server, EtcdRoute::Invitation)?;
+    let response = respond(&server, EtcdRoute::Invitation).await?;
     tracing::info!("handed out etcd's CA to a joining server");
     Ok(response)
 }
 
-fn respond(server: &Server, route: EtcdRoute) -> Result<Response, ErrorResponse> {
+async fn respond(server: &Server, route: EtcdRoute) -> Result<Response, ErrorResponse> {
     let routes = server.managed_etcd.get().ok_or_else(errors::not_found)?;
-    Ok(response::new(200, response::JSON, routes.respond(route)))
+    Ok(response::new(200, response::JSON, routes.respond(route).await))
 }
