@@ -206,18 +206,23 @@ impl Removal {
     }
 
     /// A member that has lost its link to the leader still looks healthy until its election timeout, but
-    /// cannot serve a linearizable read.
+    /// cannot serve a linearizable read. This misses such a link if `id` has failed to hand over the lead.
     async fn confirm_remaining_quorum(&self, id: u64) -> anyhow::Result<()> {
-        let reads = self
-            .view
-            .healthy_voters(Some(id))
-            .map(|voter| async { self.cluster.admin(&self.record, voter)?.current_members().await });
-        let confirmed = join_all(reads).await.into_iter().flatten().count();
+        let reads = self.view.healthy_voters(Some(id)).map(|voter| async {
+            let read = async { self.cluster.admin(&self.record, voter)?.current_members().await };
+            read.await
+                .map_err(|error| format!("{}: {error:#}", voter.label()))
+        });
+        let reads = join_all(reads).await;
+
+        let confirmed = reads.iter().flatten().count();
+        let failures: Vec<String> = reads.into_iter().filter_map(Result::err).collect();
         let voters = self.view.voters().filter(|member| member.peer.id != id).count();
         ensure!(
             confirmed >= majority(voters),
-            "etcd would lose its quorum, because only {confirmed} of the other {voters} members reach the \
-             leader: check that the servers reach each other on etcd's peer port"
+            "etcd would lose its quorum, because only {confirmed} of the other {voters} members confirm a \
+             read ({}): check their disks, and that they reach each other on etcd's peer port",
+            failures.join("; ")
         );
         Ok(())
     }
