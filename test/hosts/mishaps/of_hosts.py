@@ -136,6 +136,13 @@ class FromCopy(Mishap):
         self.cluster.check_objects(peer)
         self.cluster.copy_manifest(self.server)
 
+        def has_read_replacement() -> bool:
+            status = self.server.host.attempt("svcnet status").stdout
+            return f"Manifests on {self.server.node}: " in status and "has applied another version" not in status
+
+        # The round's other step is scored next.
+        wait_until(f"{self.server.name} has read the current manifest", has_read_replacement, interval=2)
+
 
 class Rollback(FromCopy):
     """A virtual machine returns to an image of its system and data disks. `all` includes the volumes' disk."""
