@@ -123,7 +123,9 @@ fn slow_a_removal_is_refused_if_the_other_members_have_just_lost_their_link() {
 fn slow_a_member_that_was_just_removed_has_not_failed() {
     sandbox::run(|| {
         let [first, _second, third] = &three_servers();
-        third.etcd_command(&["remove", "s3"]).text();
+        first.etcd_command(&["remove", "s3"]).text();
+        // Its etcd must be gone before the first server's next observation, which comes within two seconds.
+        third.etcd.kill();
         sandbox::poll("the status has two members", || {
             let status = first.status().out;
             assert!(!status.contains("EtcdMemberFailed"), "{status}");
