@@ -189,8 +189,8 @@ impl<'a> Evaluator<'_, 'a> {
         match self.eval(&operands[0])? {
             Value::Optional(None) => self.eval(&operands[1]),
             Value::Optional(Some(value)) if function == Function::OrValue => Ok((*value).clone()),
-            present @ Value::Optional(_) => Ok(present),
-            _ => Err(EvalError::no_overload()),
+            // cel-go 0.26, which Kubernetes 1.36 uses, also returns a `dyn` that is not an optional.
+            present => Ok(present),
         }
     }
 
