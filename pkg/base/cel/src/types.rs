@@ -12,7 +12,7 @@ pub(crate) const JSON_PATCH: &str = "JSONPatch";
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Type {
-    /// Checked at run time. This is also the type of an int-or-string.
+    /// Checked at run time. With a [bound](Type::bounded), this is the type of an int-or-string.
     Dyn,
     Null,
     Bool,
@@ -165,7 +165,8 @@ impl Type {
     }
 
     /// Sets the largest `size()` of a string, bytes, list, map or dyn, which is `MaxElements` in Kubernetes.
-    /// Only the cost estimate uses it. As in Kubernetes, a declared type without a bound has the size 0.
+    /// Only the cost estimate uses the size. As in Kubernetes, a declared type without a bound has the size 0.
+    /// A bounded dyn is an int-or-string, for which [`crate::Value::typed`] refuses other values.
     #[must_use]
     pub fn bounded(self, size_max: u64) -> Self {
         Self::Bounded(Arc::new(self.unbounded().clone()), size_max)

@@ -28,8 +28,16 @@ impl<'a> Value<'a> {
     /// timestamps.
     /// A mismatch below the top level is an error of the expression that reads it.
     pub fn typed(json: &'a Json, declared: &'a Type) -> Result<Self, EvalError> {
+        let is_int_or_string = matches!(declared, Type::Bounded(inner, _) if matches!(**inner, Type::Dyn));
         let declared = declared.unbounded();
         Ok(match (declared, json) {
+            (_, Json::Bool(_) | Json::Number(_) | Json::Array(_) | Json::Object(_)) if is_int_or_string => {
+                Self::typed(json, &Type::Int).map_err(|_| {
+                    EvalError::new(
+                        "invalid data, expected XIntOrString value to be either a string or integer",
+                    )
+                })?
+            }
             (Type::Dyn, _)
             | (_, Json::Null)
             | (Type::Bool, Json::Bool(_))

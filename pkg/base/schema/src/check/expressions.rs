@@ -7,7 +7,7 @@ use svcnet_model::{FieldError, FieldPath, Fields};
 
 use crate::report::{Location, Report, go_json};
 use crate::rules::{self, REQUEST_BYTES_MAX, field_path};
-use crate::shape::{InvalidRule, RULES, Reason, Rule, Shape};
+use crate::shape::{InvalidRule, JsonType, Keyword, RULES, Reason, Rule, Shape};
 
 /// StaticEstimatedCostLimit
 const EXPRESSION_COST_MAX: u64 = 10_000_000;
@@ -24,6 +24,37 @@ pub(super) struct Placement<'a> {
     pub uncorrelatable: Option<&'a Location<'a>>,
     /// How often the value can occur in one object, if the schema bounds that.
     pub cardinality: Option<u64>,
+    pub typing: Typing,
+}
+
+/// Where Kubernetes takes the CEL type of a schema from (`CELSchemaContext.TypeInfo`).
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Typing {
+    /// No ancestor has rules, so the type is derived from the schema itself.
+    Own,
+    Inherited,
+    /// The inherited type has no such part: an ancestor has `items` or `additionalProperties`, but is neither a
+    /// list nor a map. Kubernetes refuses rules directly below that ancestor, and panics on deeper ones.
+    Missing,
+}
+
+impl Typing {
+    /// The typing of the schemas in one keyword of `parent`, which has this typing.
+    pub(super) fn below(self, parent: &Shape, keyword: Keyword) -> Self {
+        let has_elements = match parent.type_ {
+            _ if parent.is_int_or_string => false,
+            JsonType::Array | JsonType::Unspecified => true,
+            JsonType::Object => parent.values().is_some(),
+            _ => false,
+        };
+
+        match (self, keyword) {
+            (Self::Own, _) if parent.constraints().rules.is_empty() => Self::Own,
+            (Self::Missing, _) => Self::Missing,
+            (_, Keyword::Items | Keyword::AdditionalProperties) if !has_elements => Self::Missing,
+            _ => Self::Inherited,
+        }
+    }
 }
 
 pub(super) struct Costs {
@@ -169,6 +200,12 @@ pub(super) fn check_programs(
 ) {
     let rules = &shape.constraints().rules;
     if rules.is_empty() || report.is_full() {
+        return;
+    }
+
+    if placement.typing == Typing::Missing {
+        let detail = "failed to convert to declType for CEL validation rules";
+        report.push(FieldError::internal(location.child(RULES), detail));
         return;
     }
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 use svcnet_model::{FieldError, Fields};
 
-use super::expressions::{self, Costs, Placement};
+use super::expressions::{self, Costs, Placement, Typing};
 use super::structural::is_set;
 use crate::report::{Location, Report};
 use crate::shape::{
@@ -32,6 +32,7 @@ pub(super) fn check(
             is_root: true,
             uncorrelatable: None,
             cardinality: Some(1),
+            typing: Typing::Own,
         },
         is_in_meta: false,
         defaults_forbidden: None,
@@ -78,6 +79,9 @@ impl Checker<'_> {
             let mut inner = scope;
             inner.placement.is_root = false;
             inner.placement.cardinality = cardinality_below(schema, scope.placement.cardinality);
+            if let Some(shape) = shape {
+                inner.placement.typing = scope.placement.typing.below(shape, keyword);
+            }
 
             let child_shape = match (keyword, slot) {
                 (Keyword::Properties, Slot::Name(name)) => {

@@ -126,6 +126,42 @@ fn numbers_stay_in_the_range_of_their_format_unless_they_are_stored() {
     }
 }
 
+/// kube-apiserver panics on this schema.
+#[test]
+fn rules_far_below_the_values_of_a_string_are_refused() {
+    let rules = json!([{"rule": "true"}]);
+    let values = json!({"type": "object", "properties": {"a": {"type": "integer", RULES: rules}}});
+    let schema = with_spec(&json!({"type": "string", "additionalProperties": values, RULES: rules}));
+
+    assert!(only(&check_messages(&schema, None, false)).starts_with(
+        "InternalError root.properties[spec].additionalProperties.properties[a].x-kubernetes-validations"
+    ));
+}
+
+#[test]
+fn a_rule_cannot_read_an_int_or_string_of_another_type() {
+    let spec = json!({
+        "type": "object",
+        "properties": {"a": {"x-kubernetes-int-or-string": true}},
+        RULES: [{"rule": "has(self.a)"}],
+    });
+    let schema = Schema::new(&with_spec(&spec)).unwrap();
+    // An earlier schema, or that of another version, allowed the stored value.
+    let validate = |value: Value| {
+        let object = json!({"spec": {"a": value}});
+        messages(&schema.validate(&object, Some(&object), Part::Status))
+    };
+
+    for value in [json!(1), json!(1.0), json!("a")] {
+        assert_eq!(validate(value), [""; 0]);
+    }
+    for value in [json!([]), json!({}), json!(true), json!(1.5)] {
+        assert!(
+            only(&validate(value)).contains("expected XIntOrString value to be either a string or integer")
+        );
+    }
+}
+
 #[test]
 fn a_status_update_validates_only_the_values_of_the_status() {
     let counts = json!({"type": "object", "properties": {"count": {"type": "integer", "minimum": 0}}});
