@@ -47,8 +47,8 @@ pub(super) fn default(
     Ok(())
 }
 
-/// Kubernetes defaults the request's body, so a write to a subresource adds no defaults of its version to the
-/// rest of the object.
+/// Kubernetes defaults the request's body, so a write adds no defaults of its version to the parts of the
+/// object that it cannot change.
 fn default_custom(custom: &CustomKind, subresource: &Subresource, new: &mut Value) -> Result<(), ApiError> {
     match subresource {
         Subresource::Scale => {
@@ -58,6 +58,13 @@ fn default_custom(custom: &CustomKind, subresource: &Subresource, new: &mut Valu
             let mut completed = new.clone();
             custom.complete(&mut completed)?;
             update::take(new, &mut completed, "status");
+        }
+        // Reads rely on the stored defaults of the storage version.
+        _ if custom.kind().status && !custom.version().storage => {
+            let mut kept = json!({});
+            update::take(&mut kept, new, "status");
+            custom.complete(new)?;
+            update::take(new, &mut kept, "status");
         }
         _ => custom.complete(new)?,
     }

@@ -336,6 +336,33 @@ async fn a_write_to_a_subresource_adds_no_defaults_of_its_version_to_the_spec() 
 }
 
 #[tokio::test]
+async fn a_write_to_the_object_adds_no_defaults_of_its_version_to_the_status() {
+    let server = TestServer::start().await;
+    let mut other = version("v2", false);
+    other["selectableFields"] = json!([]);
+    let status = &mut other["schema"]["openAPIV3Schema"]["properties"]["status"];
+    status["default"] = json!({});
+    status["properties"]["replicas"]["default"] = 7.into();
+
+    let versions = json!({"spec": {"versions": [version("v1", true), other]}});
+    define(&server, merged(definition("Widget"), &versions)).await;
+    let widgets = WIDGETS.replace("/v1/", "/v2/");
+    let in_other = merged(widget("a", &json!({})), &json!({"apiVersion": "example.com/v2"}));
+    create(&server, &widgets, in_other).await;
+
+    let stored = format!("{WIDGETS}/a");
+    assert_eq!(server.get(&stored).await.body.get("status"), None);
+
+    let patch = json!({"spec": {"replicas": 2}, "status": {}});
+    for path in [format!("{stored}/status"), format!("{widgets}/a")] {
+        merge(&server, &path, &patch).await.assert_code(200);
+    }
+    let stored = server.get(&stored).await.body;
+    assert_eq!(stored["spec"]["replicas"], 2);
+    assert_eq!(stored["status"], json!({}));
+}
+
+#[tokio::test]
 async fn a_rule_with_an_invalid_constant_still_counts_as_using_old_self() {
     let server = TestServer::start().await;
     for (rule, expected) in [
