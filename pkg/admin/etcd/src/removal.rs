@@ -17,7 +17,7 @@ use crate::plan::removal::{self, Refusal, Step};
 use crate::plan::split;
 use crate::record::{Phase, Record};
 use crate::report::majority;
-use crate::view::View;
+use crate::view::{Observed, View};
 use crate::{exclusion, founding, peers, process, tls};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -139,7 +139,15 @@ impl Removal {
     }
 
     async fn run(&mut self, id: u64) -> anyhow::Result<()> {
-        let removed = self.repeat(id).await;
+        let mut removed = self.repeat(id).await;
+        if let Err(refusal) = &removed
+            && self.has_moved_leader
+            && let Err(error) = self.restore_leader(id).await
+        {
+            removed = Err(anyhow!(
+                "{refusal:#}; the member has handed over the leadership, and cannot take it back: {error:#}"
+            ));
+        }
         if let Some(lock) = self.lock.take() {
             lock.release().await;
         }
@@ -203,6 +211,19 @@ impl Removal {
         let admin = self.cluster.any_admin(&self.record, &self.view, Some(id))?;
         admin.remove(id).await?;
         Ok(Progress::Finished)
+    }
+
+    /// If two members have no link, only the former leader may reach all others.
+    async fn restore_leader(&mut self, id: u64) -> anyhow::Result<()> {
+        self.observe().await;
+        let is_healthy = self.view.get(Some(id)).is_some_and(Observed::is_healthy);
+        match self.view.get(self.view.leader()) {
+            Some(leader) if is_healthy && leader.peer.id != id => {
+                let admin = self.cluster.admin(&self.record, &leader.peer)?;
+                admin.move_leader(id).await
+            }
+            _ => Ok(()),
+        }
     }
 
     /// A member that has lost its link to the leader still looks healthy until its election timeout, but

@@ -106,8 +106,13 @@ impl View {
 
     /// The voters that are not healthy, with the reasons.
     pub(crate) fn failures(&self) -> String {
-        let failed = self.voters().filter(|member| !member.is_healthy());
-        let failures: Vec<String> = failed
+        self.failures_except(None)
+    }
+
+    pub(crate) fn failures_except(&self, except: Option<u64>) -> String {
+        let failures: Vec<String> = self
+            .voters()
+            .filter(|member| !member.is_healthy() && Some(member.peer.id) != except)
             .map(|member| format!("{}: {}", member.peer.label(), member.failure()))
             .collect();
         if failures.is_empty() {

@@ -25,8 +25,8 @@ pub(crate) enum Obstacle {
     )]
     NoQuorum(String),
     #[error(
-        "the member {name} has failed ({reason}); start it and open its ports, by default TCP 2379 and 2380, \
-         or run `svcnet etcd remove {name}` on a server"
+        "the member {name} has failed, or this host cannot reach it ({reason}); start it and open its ports, \
+         by default TCP 2379 and 2380, or, if it is lost, run `svcnet etcd remove {name}` on a server"
     )]
     FailedMember { name: String, reason: String },
     #[error("etcd has raised an alarm; `svcnet etcd members` on a server explains it")]

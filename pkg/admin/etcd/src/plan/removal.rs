@@ -25,7 +25,8 @@ pub(crate) enum Refusal {
     LastMember,
     #[error(
         "etcd would lose its quorum, because only {healthy} of the other {voters} members would be healthy \
-         ({failures}): start or remove the failed ones first"
+         ({failures}): if their servers are running, let all servers reach each other at etcd's ports, by \
+         default TCP 2379 and 2380; otherwise, start or remove those servers first"
     )]
     BreaksQuorum {
         healthy: usize,
@@ -88,7 +89,7 @@ pub(crate) fn next_step(view: &View, id: u64) -> Result<Step, Refusal> {
         return Err(Refusal::BreaksQuorum {
             healthy,
             voters: others.len(),
-            failures: view.failures(),
+            failures: view.failures_except(Some(id)),
         });
     }
 
@@ -118,6 +119,16 @@ mod tests {
                 ..
             })
         ));
+    }
+
+    #[test]
+    fn a_refusal_names_only_the_members_that_would_remain() {
+        let view = test_view(&[Leader, Follower, Leaderless, Leaderless, Down]);
+        let refusal = next_step(&view, 5).unwrap_err().to_string();
+        assert!(
+            refusal.contains("(s3: it has no leader; s4: it has no leader): if their servers are running"),
+            "{refusal}"
+        );
     }
 
     #[test]

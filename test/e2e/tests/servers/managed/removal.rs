@@ -111,6 +111,10 @@ fn slow_a_removal_is_refused_if_the_other_members_have_just_lost_their_link() {
             second.etcd.block_peer(third.api_address().ip());
             third.etcd.block_peer(second.api_address().ip());
             removed.assert_refused(&["remove", &removed.name], "would lose its quorum");
+            // Only this member reaches both others, so they are all healthy only if it leads again.
+            if is_leader {
+                await_members(&order);
+            }
 
             second.etcd.unblock();
             third.etcd.unblock();
