@@ -12,7 +12,7 @@ pub(crate) const JSON_PATCH: &str = "JSONPatch";
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Type {
-    /// Checked at run time. With a [bound](Type::bounded), this is the type of an int-or-string.
+    /// Checked at run time.
     Dyn,
     Null,
     Bool,
@@ -41,6 +41,8 @@ pub enum Type {
     /// The type of an expression whose error has been reported.
     #[doc(hidden)]
     Error,
+    /// A dyn with this [bound](Type::bounded), which in JSON must be an integer or a string.
+    IntOrString(u64),
 }
 
 /// The `x-kubernetes-list-type` of a list, which determines what `==` and `+` do if it is their left operand.
@@ -165,17 +167,20 @@ impl Type {
     }
 
     /// Sets the largest `size()` of a string, bytes, list, map or dyn, which is `MaxElements` in Kubernetes.
-    /// Only the cost estimate uses the size. As in Kubernetes, a declared type without a bound has the size 0.
-    /// A bounded dyn is an int-or-string, for which [`crate::Value::typed`] refuses other values.
+    /// Only the cost estimate uses it. As in Kubernetes, a declared type without a bound has the size 0.
     #[must_use]
     pub fn bounded(self, size_max: u64) -> Self {
-        Self::Bounded(Arc::new(self.unbounded().clone()), size_max)
+        match self {
+            Self::IntOrString(_) => Self::IntOrString(size_max),
+            _ => Self::Bounded(Arc::new(self.unbounded().clone()), size_max),
+        }
     }
 
     /// The type without its outermost bound.
     pub fn unbounded(&self) -> &Self {
         match self {
             Self::Bounded(inner, _) => inner,
+            Self::IntOrString(_) => &Self::Dyn,
             other => other,
         }
     }
@@ -183,7 +188,7 @@ impl Type {
     /// The bound that [`Type::bounded`] set, or 0.
     pub fn size_max(&self) -> u64 {
         match self {
-            Self::Bounded(_, size_max) => *size_max,
+            Self::Bounded(_, size_max) | Self::IntOrString(size_max) => *size_max,
             _ => 0,
         }
     }
@@ -218,7 +223,7 @@ impl Type {
 impl fmt::Display for Type {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Dyn => "dyn",
+            Self::Dyn | Self::IntOrString(_) => "dyn",
             Self::Null => "null",
             Self::Bool => "bool",
             Self::Int => "int",

@@ -28,7 +28,7 @@ impl<'a> Value<'a> {
     /// timestamps.
     /// A mismatch below the top level is an error of the expression that reads it.
     pub fn typed(json: &'a Json, declared: &'a Type) -> Result<Self, EvalError> {
-        let is_int_or_string = matches!(declared, Type::Bounded(inner, _) if matches!(**inner, Type::Dyn));
+        let is_int_or_string = matches!(declared, Type::IntOrString(_));
         let declared = declared.unbounded();
         Ok(match (declared, json) {
             (_, Json::Bool(_) | Json::Number(_) | Json::Array(_) | Json::Object(_)) if is_int_or_string => {

@@ -50,7 +50,7 @@ fn self_type() -> Type {
             ("absent", bounded_string()),
             ("count", Type::Int),
             ("ratio", Type::Double),
-            ("either", Type::Dyn.bounded(3_145_726)),
+            ("either", Type::IntOrString(3_145_726)),
             ("data", Type::Bytes.bounded(10)),
             ("timeout", Type::Duration.bounded(32)),
             ("since", Type::Timestamp.bounded(32)),

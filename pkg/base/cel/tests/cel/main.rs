@@ -108,6 +108,17 @@ fn empty_collections_are_zero_values_only_without_a_schema() {
     }
 }
 
+#[test]
+fn only_an_int_or_string_restricts_a_dyn() {
+    for json in [json!(true), json!(1.5), json!([]), json!({})] {
+        assert!(Value::typed(&json, &Type::Dyn.bounded(9)).is_ok(), "{json}");
+        assert!(
+            Value::typed(&json, &Type::IntOrString(1).bounded(9)).is_err(),
+            "{json}"
+        );
+    }
+}
+
 /// The numbers are those of kube-apiserver 1.34.3.
 #[test]
 fn costs_are_those_of_kubernetes() {

@@ -29,7 +29,7 @@ impl DeclTypeBuilder {
         Some(match (shape.type_, shape.values()) {
             _ if shape.is_int_or_string => {
                 let size_max = string_bytes_max(shape).unwrap_or(CONTENT_BYTES_MAX);
-                DeclType::new(Type::Dyn.bounded(size_max), 1)
+                DeclType::new(Type::IntOrString(size_max), 1)
             }
             (JsonType::Unspecified, _) => return None,
             (JsonType::Boolean, _) => DeclType::new(Type::Bool, 4),
