@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use crate::budget::{Budget, Meter};
-use crate::error::{EvalError, Result, fail};
+use crate::error::{EvalError, NO_OVERLOAD, Result, fail};
 use crate::functions::Function;
 use crate::library::{self, Context, TimeZones};
 use crate::syntax::{Call, Expr, Kind, Literal, Message, Selection};
@@ -333,7 +333,8 @@ impl<'a> Evaluator<'_, 'a> {
             (value, Kind::Bind(_)) => value,
             (Value::Optional(Some(value)), _) => (*value).clone(),
             (Value::Optional(None), _) => return Ok(Value::Optional(None)),
-            _ => return Err(EvalError::no_overload()),
+            // cel-go expands the macro to a call of `hasValue`.
+            (other, _) => fail!("{NO_OVERLOAD}: hasValue({})", other.type_name()),
         };
 
         self.context.meter.charge_cost(2)?;
