@@ -1,10 +1,15 @@
 //! Tells whether the folder has gone back in time, without a clock.
 //!
 //! The content of a file cannot show that, because a user may edit it back to an earlier version. So a server
-//! counts the changes of its folder: first on its disk, then in the cluster, and only then does it act on
-//! them. A host that was rolled back, restored or reinstalled has a lower count than the cluster, or none.
+//! gives each state of its folder a random generation: first on its disk, then in the cluster, and only then
+//! does it act on the files. A host that was rolled back, restored or reinstalled lacks the cluster's
+//! generation in its history.
+//!
+//! A counter would not do: a restored host would repeat the numbers that it had given to the lost states, and
+//! take a later snapshot of those for its own past.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use svcnet_files::{PRIVATE, if_found};
@@ -13,8 +18,11 @@ use svcnet_runtime::task::spawn_blocking;
 
 use crate::cluster::{Cluster, Error};
 
-/// Lower than every generation in the cluster.
+/// Differs from every generation in the cluster.
 const OUTDATED: u64 = 0;
+/// Each edit and each start adds a generation. After the restore of an older snapshot, the folder counts as
+/// outdated, which is safe.
+const HISTORY_MAX: usize = 1000;
 
 /// How the folder relates to the one that the cluster last saw on this server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,24 +48,24 @@ pub(crate) enum Origin {
 #[derive(Debug)]
 pub(crate) struct Generation {
     data_dir: PathBuf,
-    local: Option<u64>,
-    in_cluster: Option<u64>,
+    /// The generations of this folder and its predecessors, oldest first.
+    history: Vec<u64>,
     is_failure_logged: bool,
 }
 
 /// Records that the manifests folder of a stopped server may be older than the cluster, so that its files
 /// are not taken for edits. Call this before the folder, or the server's cluster, is replaced.
 pub fn mark_outdated(data_dir: &Path) -> io::Result<()> {
-    write(data_dir, OUTDATED)
+    write(data_dir, &[OUTDATED])
 }
 
 impl Age {
-    fn of(local: Option<u64>, in_cluster: Option<u64>, has_embedded_store: bool) -> Self {
-        match (local, in_cluster) {
-            (Some(OUTDATED), None) => Self::Unknown,
+    fn of(history: &[u64], in_cluster: Option<u64>, has_embedded_store: bool) -> Self {
+        match (history, in_cluster) {
+            ([OUTDATED], None) => Self::Unknown,
             // An embedded store is rolled back together with the folder.
-            (None, None) if !has_embedded_store => Self::Unknown,
-            _ if local < in_cluster => Self::Outdated,
+            ([], None) if !has_embedded_store => Self::Unknown,
+            (_, Some(generation)) if !history.contains(&generation) => Self::Outdated,
             _ => Self::Current,
         }
     }
@@ -74,41 +82,37 @@ impl Age {
 
 impl Generation {
     pub(crate) fn read(data_dir: &Path) -> Self {
-        let local = match if_found(std::fs::read_to_string(data_dir.join(MANIFESTS_GENERATION_FILE))) {
-            Ok(text) => text.map(|text| text.trim().parse().unwrap_or(OUTDATED)),
-            Err(_) => Some(OUTDATED),
+        let history = match if_found(std::fs::read_to_string(data_dir.join(MANIFESTS_GENERATION_FILE))) {
+            Ok(None) => Vec::new(),
+            Ok(Some(text)) => parse(&text).unwrap_or_else(|| vec![OUTDATED]),
+            Err(_) => vec![OUTDATED],
         };
         Self {
             data_dir: data_dir.to_path_buf(),
-            local,
-            in_cluster: None,
+            history,
             is_failure_logged: false,
         }
     }
 
     /// Call this in every pass: a VM may be rolled back together with its memory.
     pub(crate) async fn compare(
-        &mut self,
+        &self,
         cluster: &Cluster,
         server: &str,
         has_embedded_store: bool,
     ) -> Result<Age, Error> {
-        self.in_cluster = cluster.generation(server).await?;
-        Ok(Age::of(self.local, self.in_cluster, has_embedded_store))
+        let in_cluster = cluster.generation(server).await?;
+        Ok(Age::of(&self.history, in_cluster, has_embedded_store))
     }
 
     /// Makes the folder current, and all earlier copies of the disk outdated.
     pub(crate) async fn advance(&mut self, cluster: &Cluster, server: &str) -> Result<(), Error> {
-        let next = self
-            .local
-            .max(self.in_cluster)
-            .unwrap_or(OUTDATED)
-            .saturating_add(1);
-        self.local = Some(next);
+        let next = self.push();
 
         // A full disk must not block edits. The next start then takes the folder for outdated, which is safe.
         let data_dir = self.data_dir.clone();
-        match spawn_blocking(move || write(&data_dir, next)).await {
+        let history = self.history.clone();
+        match spawn_blocking(move || write(&data_dir, &history)).await {
             Ok(Err(error)) if !self.is_failure_logged => {
                 self.is_failure_logged = true;
                 tracing::warn!(reason = %error, "edits of manifests apply only while this server runs");
@@ -119,11 +123,29 @@ impl Generation {
 
         cluster.save_generation(server, next).await
     }
+
+    fn push(&mut self) -> u64 {
+        let next = rand::random::<NonZeroU64>().get();
+        self.history.push(next);
+        self.history
+            .drain(..self.history.len().saturating_sub(HISTORY_MAX));
+        next
+    }
 }
 
-fn write(data_dir: &Path, generation: u64) -> io::Result<()> {
+/// `None` if the file is damaged.
+fn parse(text: &str) -> Option<Vec<u64>> {
+    let history: Option<Vec<u64>> = text.lines().map(|line| line.parse().ok()).collect();
+    history.filter(|history| !history.is_empty())
+}
+
+fn write(data_dir: &Path, history: &[u64]) -> io::Result<()> {
     let path = data_dir.join(MANIFESTS_GENERATION_FILE);
-    svcnet_files::replace(&path, format!("{generation}\n").as_bytes(), PRIVATE)
+    let text: String = history
+        .iter()
+        .map(|generation| format!("{generation}\n"))
+        .collect();
+    svcnet_files::replace(&path, text.as_bytes(), PRIVATE)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display())))
 }
 
@@ -132,23 +154,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_host_that_is_behind_the_cluster_is_outdated() {
+    fn only_a_host_that_lacks_the_clusters_generation_is_outdated() {
         for is_embedded in [false, true] {
-            for local in [None, Some(OUTDATED), Some(4)] {
-                assert_eq!(Age::of(local, Some(5), is_embedded), Age::Outdated);
+            for history in [&[][..], &[OUTDATED], &[4], &[4, 6]] {
+                assert_eq!(Age::of(history, Some(5), is_embedded), Age::Outdated);
             }
             // The last two follow the restore of an older snapshot.
-            for in_cluster in [Some(5), Some(4), None] {
-                assert_eq!(Age::of(Some(5), in_cluster, is_embedded), Age::Current);
+            for in_cluster in [Some(5), Some(9), None] {
+                assert_eq!(Age::of(&[9, 5], in_cluster, is_embedded), Age::Current);
             }
         }
     }
 
     #[test]
+    fn a_host_that_has_run_since_its_rollback_is_outdated_for_a_later_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), &[1]).unwrap();
+        let in_snapshot = Generation::read(dir.path()).push();
+
+        let mut rolled_back = Generation::read(dir.path());
+        for _ in 0..3 {
+            rolled_back.push();
+            assert_eq!(
+                Age::of(&rolled_back.history, Some(in_snapshot), true),
+                Age::Outdated
+            );
+            assert_eq!(Age::of(&rolled_back.history, Some(1), true), Age::Current);
+        }
+    }
+
+    #[test]
+    fn the_history_keeps_the_latest_generations() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut generation = Generation::read(dir.path());
+        let pushed: Vec<u64> = (0..=HISTORY_MAX).map(|_| generation.push()).collect();
+
+        assert_eq!(generation.history, pushed[1..]);
+    }
+
+    #[test]
     fn an_upgrade_trusts_only_a_folder_that_has_stayed_with_its_store() {
-        assert_eq!(Age::of(None, None, true), Age::Current);
-        assert_eq!(Age::of(None, None, false), Age::Unknown);
-        assert_eq!(Age::of(Some(OUTDATED), None, true), Age::Unknown);
+        assert_eq!(Age::of(&[], None, true), Age::Current);
+        assert_eq!(Age::of(&[], None, false), Age::Unknown);
+        assert_eq!(Age::of(&[OUTDATED], None, true), Age::Unknown);
     }
 
     #[test]
@@ -167,12 +215,14 @@ mod tests {
     #[test]
     fn a_damaged_file_is_outdated_and_not_missing() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Generation::read(dir.path()).local, None);
+        assert!(Generation::read(dir.path()).history.is_empty());
 
-        write(dir.path(), 7).unwrap();
-        assert_eq!(Generation::read(dir.path()).local, Some(7));
+        write(dir.path(), &[7, 3]).unwrap();
+        assert_eq!(Generation::read(dir.path()).history, [7, 3]);
 
-        std::fs::write(dir.path().join(MANIFESTS_GENERATION_FILE), b"\xff").unwrap();
-        assert_eq!(Generation::read(dir.path()).local, Some(OUTDATED));
+        for damaged in [&b"\xff"[..], b"", b"7\nx\n"] {
+            std::fs::write(dir.path().join(MANIFESTS_GENERATION_FILE), damaged).unwrap();
+            assert_eq!(Generation::read(dir.path()).history, [OUTDATED]);
+        }
     }
 }
