@@ -9,9 +9,10 @@
 //! take a later snapshot of those for its own past.
 
 use std::io;
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 use svcnet_files::{PRIVATE, if_found};
 use svcnet_model::wellknown::MANIFESTS_GENERATION_FILE;
 use svcnet_runtime::task::spawn_blocking;
@@ -20,8 +21,8 @@ use crate::cluster::{Cluster, Error};
 
 /// Differs from every generation in the cluster.
 const OUTDATED: u64 = 0;
-/// Each edit and each start adds a generation. After the restore of an older snapshot, the folder counts as
-/// outdated, which is safe.
+/// Each edit and each start adds a generation. After the restore of a snapshot that predates the history, the
+/// folder counts as outdated, which is safe.
 const HISTORY_MAX: usize = 1000;
 
 /// How the folder relates to the one that the cluster last saw on this server.
@@ -50,6 +51,8 @@ pub(crate) struct Generation {
     data_dir: PathBuf,
     /// The generations of this folder and its predecessors, oldest first.
     history: Vec<u64>,
+    /// The last generation in the history, until the cluster is known to have it.
+    unconfirmed: Option<u64>,
     is_failure_logged: bool,
 }
 
@@ -62,7 +65,7 @@ pub fn mark_outdated(data_dir: &Path) -> io::Result<()> {
 impl Age {
     fn of(history: &[u64], in_cluster: Option<u64>, has_embedded_store: bool) -> Self {
         match (history, in_cluster) {
-            ([OUTDATED], None) => Self::Unknown,
+            ([OUTDATED, ..], None) => Self::Unknown,
             // An embedded store is rolled back together with the folder.
             ([], None) if !has_embedded_store => Self::Unknown,
             (_, Some(generation)) if !history.contains(&generation) => Self::Outdated,
@@ -90,18 +93,21 @@ impl Generation {
         Self {
             data_dir: data_dir.to_path_buf(),
             history,
+            unconfirmed: None,
             is_failure_logged: false,
         }
     }
 
     /// Call this in every pass: a VM may be rolled back together with its memory.
     pub(crate) async fn compare(
-        &self,
+        &mut self,
         cluster: &Cluster,
         server: &str,
         has_embedded_store: bool,
     ) -> Result<Age, Error> {
         let in_cluster = cluster.generation(server).await?;
+        // The response to the write may have been lost.
+        self.unconfirmed.take_if(|last| Some(*last) == in_cluster);
         Ok(Age::of(&self.history, in_cluster, has_embedded_store))
     }
 
@@ -121,11 +127,22 @@ impl Generation {
             _ => {}
         }
 
-        cluster.save_generation(server, next).await
+        cluster.save_generation(server, next).await?;
+        self.unconfirmed = None;
+        Ok(())
     }
 
     fn push(&mut self) -> u64 {
-        let next = rand::random::<NonZeroU64>().get();
+        // A VM that is rolled back with its memory would repeat the numbers of the process's generator.
+        let next = SysRng
+            .try_next_u64()
+            .unwrap_or_else(|_| rand::random())
+            .max(OUTDATED + 1);
+
+        // Retries of a failing write must not displace the history.
+        if self.unconfirmed.replace(next).is_some() {
+            self.history.pop();
+        }
         self.history.push(next);
         self.history
             .drain(..self.history.len().saturating_sub(HISTORY_MAX));
@@ -184,12 +201,18 @@ mod tests {
     }
 
     #[test]
-    fn the_history_keeps_the_latest_generations() {
+    fn the_history_keeps_the_latest_generations_that_the_cluster_has_had() {
         let dir = tempfile::tempdir().unwrap();
         let mut generation = Generation::read(dir.path());
-        let pushed: Vec<u64> = (0..=HISTORY_MAX).map(|_| generation.push()).collect();
+        let mut confirmed = Vec::new();
+        for _ in 0..=HISTORY_MAX {
+            // The first write fails.
+            generation.push();
+            confirmed.push(generation.push());
+            generation.unconfirmed = None;
+        }
 
-        assert_eq!(generation.history, pushed[1..]);
+        assert_eq!(generation.history, confirmed[1..]);
     }
 
     #[test]
@@ -197,6 +220,8 @@ mod tests {
         assert_eq!(Age::of(&[], None, true), Age::Current);
         assert_eq!(Age::of(&[], None, false), Age::Unknown);
         assert_eq!(Age::of(&[OUTDATED], None, true), Age::Unknown);
+        // A restored server has run, and then restored a snapshot of an earlier release.
+        assert_eq!(Age::of(&[OUTDATED, 5], None, true), Age::Unknown);
     }
 
     #[test]
