@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import re
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -21,6 +22,9 @@ from mishaps.website import Website
 API_ADDRESS = "192.168.1.10"
 # Long enough for the first retries of a file that was not applied.
 MANIFEST_RETRY_SECONDS = 5
+# The end of the warning about a manifest that may be outdated.
+HELD_BACK = "an edit applies this version"
+EDIT = "# Edited, as the warning asks.\n"
 SNAPSHOT_FLAGS = "--snapshot-schedule '@every 10s' --snapshot-retention 2"
 
 
@@ -50,6 +54,8 @@ class Cluster:
         self.uid = ""
         self.secrets = Ledger("Secrets")
         self.manifest = ""
+        # How often a data directory was replaced by a copy.
+        self.returns = 0
         # The number of the manifest's last edit, and the UIDs of the ConfigMaps that it lists.
         self.edition = 0
         self.pages: dict[str, str] = {}
@@ -139,7 +145,7 @@ class Cluster:
 
         def is_held_back(server: Server) -> bool:
             lines = server.host.attempt("svcnet status").stdout.splitlines()
-            return any(f"{server.node}: " in line and "an edit applies this version" in line for line in lines)
+            return any(f"{server.node}: " in line and HELD_BACK in line for line in lines)
 
         def all_hold_back() -> bool:
             assert page not in self.config_maps(), f"{page} was applied without an edit"
@@ -149,7 +155,7 @@ class Cluster:
         # A server's folder counts as current after the first refusal, so a retry might apply the file.
         time.sleep(MANIFEST_RETRY_SECONDS)
         wait_until("each server still holds back the new manifest", all_hold_back, interval=2)
-        self.manifest += "# Edited, as the warning asks.\n"
+        self.manifest += EDIT
 
     def copy_manifest(self, server: Server) -> None:
         draft = server.manifest.with_name(".draft.yaml")
@@ -186,6 +192,7 @@ class Cluster:
 
     def data_returns_to(self, moment: Moment) -> None:
         """One server's data directory was replaced by a copy. With three servers, that loses nothing."""
+        self.returns += 1
         if not self.has_etcd:
             self.store_returns_to(moment)
 
@@ -276,3 +283,8 @@ def members(server: Server) -> list[Object]:
 
 def edition_in(config_maps: dict[str, Object]) -> int:
     return int(config_maps["index"]["data"]["edition"]) if "index" in config_maps else -1
+
+
+def edition_of(manifest: str) -> int:
+    found = re.search(r'"edition": "(\d+)"', manifest)
+    return int(found[1]) if found else -1

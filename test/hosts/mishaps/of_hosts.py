@@ -1,5 +1,7 @@
 """A host is reinstalled, renamed, rolled back or restored, or is used for a trial."""
 
+import re
+import time
 from pathlib import Path
 from typing import ClassVar
 
@@ -9,7 +11,16 @@ import loop_disk
 
 from mishaps import application
 from mishaps.api import Api, eventually, wait_until
-from mishaps.cluster import SNAPSHOT_FLAGS, Cluster, Moment
+from mishaps.cluster import (
+    EDIT,
+    HELD_BACK,
+    MANIFEST_RETRY_SECONDS,
+    SNAPSHOT_FLAGS,
+    Cluster,
+    Moment,
+    edition_in,
+    edition_of,
+)
 from mishaps.diagnosis import Cause
 from mishaps.drive import Drive
 from mishaps.mishap import Mishap
@@ -219,7 +230,8 @@ class Restore(FromCopy):
 
     KIND = "restore"
     VARIANTS: ClassVar = {"host": 0.2, "data": 1, "volumes": 1, "snapshot": 2}
-    has_saved_manifest = False
+    saved_manifest = ""
+    saved_returns = 0
 
     @classmethod
     def has_cause(cls, variant: str, cluster: Cluster) -> bool:
@@ -240,7 +252,8 @@ class Restore(FromCopy):
         if self.has_copy():
             return
         self.moment = self.cluster.now()
-        self.has_saved_manifest = self.server.manifest.exists()
+        self.saved_manifest = self.server.read_manifest()
+        self.saved_returns = self.cluster.returns
         save = "store snapshot" if self.variant == "snapshot" else "backup --volumes"
         self.server.run(f"svcnet {save} {self.file()}")
         self.server.snapshots.user_files.add(self.server.snapshots.path / self.file().name)
@@ -267,6 +280,7 @@ class Restore(FromCopy):
         if self.variant == "snapshot":
             self.cluster.run_while_stopped(self.server, f"svcnet store restore {self.file()} --force")
             self.cluster.store_returns_to(self.moment)
+            self.replace_held_back_manifest()
             return
         if self.variant == "host" and not self.cluster.has_etcd:
             self.server.install(f"{actions.INSTALL} --restore {self.file()}")
@@ -282,8 +296,32 @@ class Restore(FromCopy):
             self.rejoin()
         self.server.start()
         if must_rejoin:
-            assert self.server.manifest.exists() or not self.has_saved_manifest, "the backup's manifest is missing"
+            assert self.server.manifest.exists() or not self.saved_manifest, "the backup's manifest is missing"
             self.catch_up()
+
+    def replace_held_back_manifest(self) -> None:
+        """A sole server that has returned to a copy since the snapshot may hold back its manifest, and must if that is older."""
+        text = self.server.read_manifest()
+        if self.cluster.has_etcd or self.cluster.returns == self.saved_returns or text in ("", self.saved_manifest):
+            return
+
+        saved_edition = edition_of(self.saved_manifest)
+        answers = [HELD_BACK]
+        if edition_of(text) >= saved_edition:
+            answers.append(f"Manifests on {self.server.node}: 1 of 1")
+
+        def answer() -> str | None:
+            status = self.server.host.attempt("svcnet status").stdout
+            return next((words for words in answers if words in status), None)
+
+        if eventually(f"status has one of {answers}", answer) == HELD_BACK:
+            time.sleep(MANIFEST_RETRY_SECONDS)
+            found = self.cluster.config_maps()
+            assert edition_in(found) == saved_edition, f"LOST: edition {edition_in(found)} has replaced {saved_edition}"
+            lost = [page for page in re.findall(r"page-\d+", self.saved_manifest) if page not in found]
+            assert not lost, f"LOST: the snapshot's {lost}"
+            self.cluster.manifest += EDIT
+            self.cluster.copy_manifest(self.server)
 
 
 class Trial(Mishap):

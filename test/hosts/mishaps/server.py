@@ -48,6 +48,9 @@ class Server(Node):
     def manifest(self) -> Path:
         return self.data.path / "manifests/site.yaml"
 
+    def read_manifest(self) -> str:
+        return self.manifest.read_text() if self.manifest.exists() else ""
+
     # The machine
 
     def cut_power(self) -> None:
