@@ -150,3 +150,33 @@ fn a_temporary_data_directory_and_a_read_only_etc_need_no_record() {
         host.run("stop && test ! -e /etc/svcnet/directories.json");
     }
 }
+
+#[test]
+fn a_restored_manifest_deletes_nothing_from_a_later_snapshot() {
+    let (_netns, mut host) = host();
+    let add = |host: &mut Machine, name: &str| {
+        host.run(&format!(
+            "{{ echo ---; k create configmap {name} --dry-run=client -o yaml; }} >>/run/app.yaml &&
+             cp /run/app.yaml $DATA/manifests/.draft && mv $DATA/manifests/.draft $DATA/manifests/app.yaml"
+        ));
+        host.until(&format!("k get configmap {name} -o name"), "configmap/");
+    };
+
+    add(&mut host, "first");
+    host.run("$SVCNET backup /run/backup");
+    add(&mut host, "second");
+    host.run("$SVCNET store snapshot /run/snapshot && stop");
+
+    host.run("find $DATA -mindepth 1 -delete && $SVCNET restore /run/backup && : >/run/log && start");
+    host.until("cat /run/log", "applied a manifest");
+
+    // The second restore meets a folder that has already been held back once.
+    for _ in 0..2 {
+        host.run("stop && $SVCNET store restore /run/snapshot --force && : >/run/log && start");
+        host.until("cat /run/log", "app.yaml: not applied");
+        host.run("k get configmap second");
+    }
+
+    add(&mut host, "third");
+    host.run("k get configmap second");
+}
