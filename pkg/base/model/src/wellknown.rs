@@ -148,7 +148,7 @@ pub const VXLAN_VNI: u32 = 1;
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/svcnet";
 /// The file in a data directory that records the directories of volumes and snapshots.
 pub const DIRECTORIES_FILE: &str = "directories.json";
-/// The file in a data directory that counts the changes of the manifests folder.
+/// The file in a data directory that lists the generations of the manifests folder.
 pub const MANIFESTS_GENERATION_FILE: &str = "manifests.generation";
 pub const DEFAULT_RUN_DIR: &str = "/run/svcnet";
 pub const DEFAULT_KUBECONFIG: &str = "/etc/svcnet/kubeconfig.yaml";
