@@ -3,6 +3,7 @@
 from typing import ClassVar
 
 from mishaps.api import wait_until
+from mishaps.diagnosis import named_causes
 from mishaps.mishap import Layer, Mishap
 from mishaps.server import Server
 
@@ -45,6 +46,9 @@ class Key(OfObjects):
                 self.server.run("svcnet token revoke server")
             for server in self.cluster.servers:
                 server.wait_for_kubelet()
+            # The key for heartbeats is derived from the CA's. The servers drop each other's until all have fetched it, and
+            # report that for another 30 seconds. The round's other step is scored next.
+            wait_until("no server reports dropped heartbeats", self.are_heartbeats_accepted, interval=2)
         if self.variant != "encryption":
             return
 
@@ -53,6 +57,10 @@ class Key(OfObjects):
             for name in self.active_keys()[1:]:
                 self.edit_keys(f"sed -i '/^{name} /d'")
         wait_until("the old key is retired", lambda: len(self.active_keys()) == 1)
+
+    def are_heartbeats_accepted(self) -> bool:
+        findings = (finding for server in self.cluster.servers for finding in named_causes(self.cluster, server))
+        return not any("lack a valid signature" in finding["text"] for finding in findings)
 
     def edit_keys(self, editor: str) -> None:
         self.server.run(f"cd {self.server.data.directory} && {editor} encryption.key && sync encryption.key .")
