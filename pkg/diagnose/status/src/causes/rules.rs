@@ -125,6 +125,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         },
         (_, Id::EtcdMemberFailed) => match cause.id {
             Id::EtcdDown | Id::NodeAddressLost | Id::DataDirectoryMissing => true,
+            // etcd exits if it cannot write. Its clients notice that before its service is reported as down.
+            Id::DiskFull | Id::DiskReadOnly if has_exited(effect) => cause.is_disk_of(DiskUse::Data),
             _ => cause.detail == Detail::SilentHost || fails_writes(cause, DiskUse::Data, effect),
         },
         (_, Id::NodePathBroken | Id::ProbeFailed) => cause.id == Id::NodeAddressLost,
@@ -245,6 +247,18 @@ fn fails_writes(cause: &Finding, use_: DiskUse, effect: &Finding) -> bool {
     cause.is_disk_of(use_) && reports_failed_write(effect)
 }
 
+fn has_exited(member: &Finding) -> bool {
+    mentions(
+        member,
+        &[
+            "connection reset",
+            "connection refused",
+            "connection closed",
+            "broken pipe",
+        ],
+    )
+}
+
 fn reports_failed_write(finding: &Finding) -> bool {
     mentions(
         finding,
@@ -273,6 +287,30 @@ mod tests {
 
         assert_eq!(direct_causes(&findings, None), [Some(2), None, None]);
         assert_eq!(direct_causes(&findings[..2], None), [None, None]);
+    }
+
+    #[test]
+    fn a_full_data_disk_explains_only_a_member_that_has_exited() {
+        let cause_of = |use_: DiskUse, node: &str, reason: &str| {
+            let disk = Finding {
+                detail: Detail::Disk([use_].into()),
+                ..Finding::of_node(Id::DiskFull, "s1", "the disk is full")
+            };
+            let text = format!("the etcd member {node} has failed: {reason}");
+            direct_causes(&[disk, Finding::of_node(Id::EtcdMemberFailed, node, text)], None)[1]
+        };
+
+        for exited in [
+            "192.168.1.11:2379: Connection reset by peer (os error 104)",
+            "192.168.1.11:2379: Connection refused (os error 111)",
+        ] {
+            assert_eq!(cause_of(DiskUse::Data, "s1", exited), Some(0));
+            assert_eq!(cause_of(DiskUse::Volumes, "s1", exited), None);
+            assert_eq!(cause_of(DiskUse::Data, "s2", exited), None);
+        }
+        for cut_off in ["no connection within 3s", "it has no leader"] {
+            assert_eq!(cause_of(DiskUse::Data, "s1", cut_off), None);
+        }
     }
 
     #[test]
