@@ -36,6 +36,20 @@ table inet watch {
 }
 EOF";
 
+/// Drops what arrives for WireGuard: everything, and also the initiations of handshakes and their responses.
+const OUTAGE: &str = "nft -f - <<EOF
+table ip outage {
+  chain everything {
+    type filter hook input priority 0
+    udp dport 51820 drop
+  }
+  chain handshakes {
+    type filter hook input priority 0
+    udp dport 51820 @th,64,8 { 1, 2 } drop
+  }
+}
+EOF";
+
 /// Of the four nodes, n2 has the lowest hash for this address, but only n1 is on its network.
 const LOAD_BALANCER: &str = "
 apiVersion: metallb.io/v1beta1
@@ -166,4 +180,27 @@ fn a_strict_router_leaves_a_relayed_path_that_the_relay_cannot_read() {
     }
     stream.assert_no_loss();
     assert!(status(&lab, "n3")["peers"]["n2"]["handshakeSecondsAgo"].is_u64());
+}
+
+/// A handshake can take 15 seconds after an outage: the server may try the wrong port of a strict router, and
+/// the node behind it keeps using its session. So the server must keep that session too.
+#[test]
+fn a_restarted_node_needs_no_handshake_after_a_later_outage() {
+    let lab = Lab::up(&["--site", "shop=1,strict"]);
+    await_path(&lab, "n1", "n2", PathKind::Direct);
+
+    restart(&lab, "n2", &[]);
+    await_path(&lab, "n2", "n1", PathKind::Direct);
+    // Each reply has another round trip. The first may predate the restarted agent's announcement.
+    for _ in 0..2 {
+        let round_trip = || status(&lab, "n1")["peers"]["n2"]["roundTripMicroseconds"].as_u64();
+        let before = round_trip();
+        wait_until("n2 answers a probe", || round_trip() != before);
+    }
+
+    shell(&lab, "n1", OUTAGE);
+    await_path(&lab, "n1", "n2", PathKind::None);
+    shell(&lab, "n1", "nft flush chain ip outage everything");
+    await_path(&lab, "n1", "n2", PathKind::Direct);
+    await_path(&lab, "n2", "n1", PathKind::Direct);
 }

@@ -17,6 +17,8 @@ const MISSES_PER_ENDPOINT: u32 = 6;
 const EARLY_RESTARTS: [u32; 3] = [1, 3, 5];
 /// WireGuard's `REJECT_AFTER_TIME`.
 const SESSION_SECONDS: u32 = 180;
+/// How long a session that is in use remains valid at least: `REJECT_AFTER_TIME` less `REKEY_AFTER_TIME`.
+const SESSION_SECONDS_LEFT: u32 = 60;
 /// How long a node may take to announce its key.
 const KEYLESS_SECONDS_MAX: u32 = 10;
 
@@ -66,9 +68,9 @@ pub(super) struct ChannelState {
     candidates: Vec<SocketAddr>,
     /// The index of the candidate that was tried last.
     tried: usize,
-    /// Set when the peer has restarted: its clock may be behind its last handshake, which WireGuard treats as
-    /// a replay.
-    pub(super) may_reject_peer: bool,
+    /// The number of misses at which the channel restarts. Set when the peer has restarted: its clock may be
+    /// behind its last handshake, which WireGuard treats as a replay.
+    restart_at_misses: Option<u32>,
 }
 
 impl ChannelState {
@@ -123,6 +125,8 @@ impl ChannelState {
         self.misses = 0;
         self.has_replied = true;
         self.round_trip = Some(round_trip);
+        // The peer has a session, and will use it after a short outage. A restart would discard it.
+        self.restart_at_misses = self.restart_at_misses.and(Some(SESSION_SECONDS_LEFT));
     }
 
     fn record(&mut self, bit: u64) {
@@ -189,8 +193,11 @@ impl ChannelState {
         if has_received && !is_early {
             return None;
         }
-        if is_unresponsive && self.may_reject_peer {
-            self.may_reject_peer = false;
+        if self
+            .restart_at_misses
+            .take_if(|limit| self.misses >= *limit)
+            .is_some()
+        {
             return Some(self.attempt(self.endpoint, true));
         }
 
@@ -285,7 +292,7 @@ impl PeerState {
         } else {
             None
         };
-        self.direct.may_reject_peer = true;
-        self.relayed.may_reject_peer = true;
+        self.direct.restart_at_misses = Some(MISSES_MAX);
+        self.relayed.restart_at_misses = Some(MISSES_MAX);
     }
 }

@@ -474,6 +474,30 @@ fn a_silent_channel_tries_each_endpoint_and_forgets_the_clock_of_a_restarted_pee
     assert_eq!(attempts(&mut state, 6), [restart(first), retry(second)]);
 }
 
+#[test]
+fn the_session_of_a_restarted_peer_outlasts_a_short_outage() {
+    let restarts = |state: &mut PeerState, seconds| {
+        let attempts = attempts(state, seconds);
+        attempts.iter().filter(|attempt| attempt.restarts).count()
+    };
+    let mut state = PeerState::default();
+    state.direct.endpoint = Some(parse("192.0.2.1:1"));
+    state.direct.record_reply(Duration::ZERO);
+
+    set_clock_back(&mut state);
+    assert_eq!(restarts(&mut state, 3), 1, "the peer may have no session");
+
+    state.set_time(2000);
+    for _ in 0..2 {
+        state.direct.record_reply(Duration::ZERO);
+        assert_eq!(restarts(&mut state, 59), 0);
+    }
+    assert_eq!(restarts(&mut state, 1), 1, "the session may have expired");
+
+    state.direct.record_reply(Duration::ZERO);
+    assert_eq!(restarts(&mut state, 200), 0, "the peer's clock is forgotten");
+}
+
 /// Applies a change to a device, with WireGuard's rule that a network has one peer.
 fn apply(device: &mut Device, change: &Change) {
     match change {
