@@ -1,9 +1,11 @@
 //! Nodes behind NAT routers that accept no inbound connections.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use svcnet_e2e::{Lab, wait_until};
+use serde_json::Value;
+use svcnet_e2e::{Lab, until, wait_until};
 use svcnet_netlink::netns::NetNs;
 
 use crate::wireguard::stream::{Stream, assert_transfer};
@@ -36,7 +38,7 @@ table inet watch {
 }
 EOF";
 
-/// Drops what arrives for WireGuard: everything, and also the initiations of handshakes and their responses.
+/// One chain drops all WireGuard packets. The other drops only handshakes, and stays after the outage.
 const OUTAGE: &str = "nft -f - <<EOF
 table ip outage {
   chain everything {
@@ -189,14 +191,24 @@ fn a_restarted_node_needs_no_handshake_after_a_later_outage() {
     let lab = Lab::up(&["--site", "shop=1,strict"]);
     await_path(&lab, "n1", "n2", PathKind::Direct);
 
-    restart(&lab, "n2", &[]);
-    await_path(&lab, "n2", "n1", PathKind::Direct);
-    // Each reply has another round trip. The first may predate the restarted agent's announcement.
-    for _ in 0..2 {
-        let round_trip = || status(&lab, "n1")["peers"]["n2"]["roundTripMicroseconds"].as_u64();
-        let before = round_trip();
-        wait_until("n2 answers a probe", || round_trip() != before);
-    }
+    let announced_time = || {
+        let text = lab.value("node/n2", r"{.metadata.annotations.svcnet\.io/wireguard}")?;
+        serde_json::from_str::<Value>(&text).ok()?["time"].as_i64()
+    };
+    let first_start = until("n2 has announced itself", announced_time);
+    // Times are in seconds, so a quick restart may announce the same one.
+    wait_until("n2 announces a later start", || {
+        restart(&lab, "n2", &[]);
+        await_path(&lab, "n2", "n1", PathKind::Direct);
+        announced_time().is_some_and(|time| time != first_start)
+    });
+
+    // Replies differ in their round-trip times. Several of them leave n1 time to read the announcement.
+    let mut round_trips = BTreeSet::new();
+    wait_until("the restarted n2 answers probes", || {
+        round_trips.extend(status(&lab, "n1")["peers"]["n2"]["roundTripMicroseconds"].as_u64());
+        round_trips.len() > 3
+    });
 
     shell(&lab, "n1", OUTAGE);
     await_path(&lab, "n1", "n2", PathKind::None);

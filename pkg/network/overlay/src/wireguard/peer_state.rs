@@ -17,8 +17,9 @@ const MISSES_PER_ENDPOINT: u32 = 6;
 const EARLY_RESTARTS: [u32; 3] = [1, 3, 5];
 /// WireGuard's `REJECT_AFTER_TIME`.
 const SESSION_SECONDS: u32 = 180;
-/// How long a session that is in use remains valid at least: `REJECT_AFTER_TIME` less `REKEY_AFTER_TIME`.
-const SESSION_SECONDS_LEFT: u32 = 60;
+/// The misses after which a restart may discard a session that has not expired. A session outlasts an outage
+/// of this many seconds: `REJECT_AFTER_TIME` less `REKEY_AFTER_TIME`.
+const MISSES_WITH_SESSION: u32 = 60;
 /// How long a node may take to announce its key.
 const KEYLESS_SECONDS_MAX: u32 = 10;
 
@@ -60,6 +61,8 @@ pub(super) struct ChannelState {
     pub(super) path_mtu: Option<u32>,
     pub(super) endpoint: Option<SocketAddr>,
     pub(super) last_handshake: Option<SystemTime>,
+    /// Seconds since the last handshake. They are counted, because this node's clock may be stepped too.
+    session_seconds: u32,
     received_bytes: u64,
     /// The number of misses at the last handshake.
     misses_at_handshake: u32,
@@ -68,8 +71,8 @@ pub(super) struct ChannelState {
     candidates: Vec<SocketAddr>,
     /// The index of the candidate that was tried last.
     tried: usize,
-    /// The number of misses at which the channel restarts. Set when the peer has restarted: its clock may be
-    /// behind its last handshake, which WireGuard treats as a replay.
+    /// The number of misses at which the channel restarts. Set when the peer has restarted or its clock was
+    /// stepped: it may be behind its last handshake, which WireGuard treats as a replay. A reply raises it.
     restart_at_misses: Option<u32>,
 }
 
@@ -97,8 +100,9 @@ impl ChannelState {
         !self.has_replied && self.misses < MISSES_PER_ENDPOINT.saturating_mul(passes)
     }
 
-    /// Counts the last probe as lost, unless it was answered.
+    /// Counts the last probe as lost, unless it was answered. Call once a second.
     pub(super) fn expire_probe(&mut self) {
+        self.session_seconds = self.session_seconds.saturating_add(1);
         if self.is_waiting {
             self.is_waiting = false;
             self.misses = self.misses.saturating_add(1);
@@ -125,8 +129,8 @@ impl ChannelState {
         self.misses = 0;
         self.has_replied = true;
         self.round_trip = Some(round_trip);
-        // The peer has a session, and will use it after a short outage. A restart would discard it.
-        self.restart_at_misses = self.restart_at_misses.and(Some(SESSION_SECONDS_LEFT));
+        // The peer has a session, and may still use it after a short outage. A restart would discard it.
+        self.restart_at_misses = self.restart_at_misses.and(Some(MISSES_WITH_SESSION));
     }
 
     fn record(&mut self, bit: u64) {
@@ -152,6 +156,9 @@ impl ChannelState {
         self.endpoint = peer.endpoint;
         if peer.last_handshake > self.last_handshake {
             self.misses_at_handshake = self.misses;
+        }
+        if peer.last_handshake.is_some() && peer.last_handshake != self.last_handshake {
+            self.session_seconds = 0;
         }
         self.last_handshake = peer.last_handshake.or(self.last_handshake);
     }
@@ -193,11 +200,11 @@ impl ChannelState {
         if has_received && !is_early {
             return None;
         }
-        if self
-            .restart_at_misses
-            .take_if(|limit| self.misses >= *limit)
-            .is_some()
+        let has_expired = is_unresponsive && self.session_seconds >= SESSION_SECONDS;
+        if let Some(limit) = self.restart_at_misses
+            && (self.misses >= limit || has_expired)
         {
+            self.restart_at_misses = None;
             return Some(self.attempt(self.endpoint, true));
         }
 
