@@ -61,8 +61,9 @@ SUITES = (
     tests("hosts", "test/hosts/run", 120, "SVCNET_HOSTS_PROGRAMS"),
     # The last release that a shell script installed, instead of `svcnet install`.
     tests("hosts-from-script", "test/hosts/run --from f877dfa upgrade removal", 60, "SVCNET_HOSTS_PROGRAMS"),
+    # 100 steps take up to two hours on two shared cores.
     *(
-        tests(f"hosts-mishaps-{servers}", f"test/hosts/run mishaps_{servers}", 120, *MISHAPS, is_concurrent=True)
+        tests(f"hosts-mishaps-{servers}", f"test/hosts/run mishaps_{servers}", 180, *MISHAPS, is_concurrent=True)
         for servers in ("one", "agent", "three")
     ),
     tests("vm", "test/vm/run --timeout 1800", 45),
