@@ -61,7 +61,8 @@ pub(super) struct ChannelState {
     pub(super) path_mtu: Option<u32>,
     pub(super) endpoint: Option<SocketAddr>,
     pub(super) last_handshake: Option<SystemTime>,
-    /// Seconds since the last handshake. They are counted, because this node's clock may be stepped too.
+    /// Seconds since the last handshake or restart. They are counted, because this node's clock may be
+    /// stepped too.
     session_seconds: u32,
     received_bytes: u64,
     /// The number of misses at the last handshake.
@@ -201,9 +202,14 @@ impl ChannelState {
             return None;
         }
         let has_expired = is_unresponsive && self.session_seconds >= SESSION_SECONDS;
-        if let Some(limit) = self.restart_at_misses
-            && (self.misses >= limit || has_expired)
-        {
+        let restarts = match self.restart_at_misses {
+            Some(limit) => self.misses >= limit || has_expired,
+            // A peer's timestamps can also fall without an announcement: in user space, a clock step reaches
+            // them only with its next restart of the channel. An idle channel's session expires too, but a
+            // restart would disturb its first handshake.
+            None => has_expired && self.misses >= MISSES_WITH_SESSION,
+        };
+        if restarts {
             self.restart_at_misses = None;
             return Some(self.attempt(self.endpoint, true));
         }
@@ -232,6 +238,9 @@ impl ChannelState {
 
     fn attempt(&mut self, endpoint: Option<SocketAddr>, restarts: bool) -> HandshakeAttempt {
         self.endpoint = endpoint;
+        if restarts {
+            self.session_seconds = 0;
+        }
         HandshakeAttempt { endpoint, restarts }
     }
 }
