@@ -18,6 +18,7 @@ PROGRAMS = {
     "ipvsadm": ("ipvsadm", "sbin/ipvsadm"),
     "kubectl": ("kubernetes-client", "usr/bin/kubectl"),
     "nft": ("nftables", "usr/sbin/nft"),
+    "ping": ("iputils-ping", "bin/ping"),
     "socat": ("socat", "usr/bin/socat"),
     "ss": ("iproute2", "bin/ss"),
     "tc": ("iproute2", "sbin/tc"),
