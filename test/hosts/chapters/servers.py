@@ -194,6 +194,7 @@ class Servers:
             host.power_on()
         for host in (self.box, self.three):
             host.until("journalctl --unit svcnet-server", "svcnet etcd rejoin")
+        until("the exclusion explains the crashes", lambda: is_crash_explained(self.three), WAIT_SECONDS, interval=2)
         self.check_cluster(self.two)
         self.box.fails(INSTALL, "excluded", "--role server")
 
@@ -224,3 +225,11 @@ def members(host: Host) -> dict[str, str]:
     """The state of each member."""
     report = json.loads(host.run("svcnet etcd members --output json"))
     return {member["name"]: member["state"] for member in report["members"]}
+
+
+def is_crash_explained(host: Host) -> bool:
+    findings = json.loads(host.run("svcnet status --output json || true"))["findings"]
+    crashes = [finding for finding in findings if finding["id"] == "AgentDown" and "is crashing" in finding["text"]]
+    if [crash.get("causedBy", {}).get("id") for crash in crashes] != ["EtcdServerExcluded"]:
+        raise RuntimeError(f"it reports: {findings}")
+    return True

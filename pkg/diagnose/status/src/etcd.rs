@@ -193,8 +193,35 @@ impl EtcdStatus {
             Err(error) => status.findings.push(unchecked(&format!("{error:#}"))),
         }
 
+        status.advise_removal();
         finding::sort(&mut status.findings);
         status
+    }
+
+    /// If the others still list a server that cannot start, it can rejoin only after they have removed it.
+    fn advise_removal(&mut self) {
+        let refusal = self
+            .findings
+            .iter()
+            .find(|finding| finding.prevents_server_start());
+        let Some(name) = refusal.and_then(|finding| finding.node.clone()) else {
+            return;
+        };
+
+        for finding in &mut self.findings {
+            let is_its_member = finding.id == Id::EtcdMemberFailed && finding.node.as_ref() == Some(&name);
+            let text = finding.text_without_remedy().to_string();
+            // Without a quorum, the finding has no remedy, and the member cannot be removed.
+            if is_its_member && text != finding.text {
+                let remedy =
+                    format!("run `svcnet etcd remove {name}` on another server before {name} rejoins");
+                *finding = Finding {
+                    text,
+                    ..finding.clone()
+                }
+                .remedy(remedy);
+            }
+        }
     }
 
     fn add(&mut self, report: &Report) {

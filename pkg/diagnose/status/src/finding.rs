@@ -225,6 +225,14 @@ impl Finding {
         Self { detail, ..self }
     }
 
+    /// Whether it is about a server that refuses to start until it rejoins etcd or is reset.
+    pub(crate) fn prevents_server_start(&self) -> bool {
+        matches!(
+            self.id,
+            FindingId::EtcdServerExcluded | FindingId::EtcdServerRestored
+        )
+    }
+
     pub(crate) fn is_disk_of(&self, use_: DiskUse) -> bool {
         matches!(&self.detail, Detail::Disk(uses) if uses.contains(&use_))
     }

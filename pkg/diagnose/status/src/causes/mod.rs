@@ -33,7 +33,7 @@ pub(crate) fn group(findings: &mut Vec<Finding>, cluster: &Cluster, local_server
         disrupted.entry(root(&causes, cause)).or_default().push(pod);
     }
     for (cause, pods) in disrupted {
-        if is_of_host(&findings[cause]) {
+        if findings[cause].prevents_server_start() || is_of_host(&findings[cause]) {
             findings.push(pods::finding(&findings[cause], &pods));
             causes.push(Some(cause));
         }
@@ -73,12 +73,15 @@ pub(crate) struct Causes<'a> {
 }
 
 impl<'a> Causes<'a> {
-    /// Selects from the result of [`group`]. The headline about etcd is not repeated.
+    /// Selects from the result of [`group`]. The headline about etcd is repeated only if it explains a
+    /// finding about a host.
     pub(crate) fn of(findings: &'a [Finding]) -> Self {
         let groups = findings
             .chunk_by(|_, next| next.caused_by.is_some())
             .filter(|group| {
-                is_of_host(&group[0]) || (group.len() > 1 && group[0].id.section() != Section::Datastore)
+                is_of_host(&group[0])
+                    || (group[0].prevents_server_start() && group.iter().any(is_of_host))
+                    || (group.len() > 1 && group[0].id.section() != Section::Datastore)
             });
         let findings: Vec<&Finding> = groups.flatten().collect();
         Self {
@@ -122,12 +125,14 @@ impl fmt::Display for Causes<'_> {
     }
 }
 
-/// Usually only the remedy of the cause helps. But the member of a host that is gone must be removed, and the
-/// finding of a Service has the command that corrects its image.
+/// Usually only the remedy of the cause helps. But the member of a host that is gone or excluded must be
+/// removed, and the finding of a Service has the command that corrects its image.
 fn has_own_remedy(effect: Id, cause: Id) -> bool {
     matches!(
         (effect, cause),
-        (Id::EtcdMemberFailed, Id::NodeNotReady | Id::AgentDown)
-            | (Id::ServiceNoEndpoints, Id::ImagePullFailed)
+        (
+            Id::EtcdMemberFailed,
+            Id::NodeNotReady | Id::AgentDown | Id::EtcdServerExcluded
+        ) | (Id::ServiceNoEndpoints, Id::ImagePullFailed)
     )
 }

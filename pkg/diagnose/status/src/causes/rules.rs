@@ -125,6 +125,8 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         },
         (_, Id::EtcdMemberFailed) => match cause.id {
             Id::EtcdDown | Id::NodeAddressLost | Id::DataDirectoryMissing => true,
+            // Such a server does not start its member.
+            Id::EtcdServerExcluded | Id::EtcdServerRestored => true,
             // etcd exits if it cannot write. Its clients notice that before its service is reported as down.
             Id::DiskFull | Id::DiskReadOnly if has_exited(effect) => cause.is_disk_of(DiskUse::Data),
             _ => cause.detail == Detail::SilentHost || fails_writes(cause, DiskUse::Data, effect),
@@ -213,6 +215,10 @@ fn stops_service(cause: &Finding, effect: &Finding, failure: Failure) -> bool {
         // A full disk may have no room for the log either.
         (_, Id::DiskFull | Id::DiskReadOnly) => {
             is_its_disk && (reports_failed_write(effect) || !mentions(effect, &["last error"]))
+        }
+        (_, Id::EtcdServerExcluded | Id::EtcdServerRestored) => {
+            let refuses_to_start = mentions(effect, &["excluded from etcd", "restored from a backup"]);
+            effect.id == Id::AgentDown && (refuses_to_start || !mentions(effect, &["last error"]))
         }
         (_, Id::ContainerdDown) => effect.id == Id::KubeletDown,
         // `svcnet kubelet` waits for the agent.

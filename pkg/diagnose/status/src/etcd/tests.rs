@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use svcnet_etcd::State::{self, Healthy, Leaderless, Unreachable};
 
 use super::*;
+use crate::host_health::Failure;
 
 /// A report on the members s1, s2 and so on.
 pub(crate) fn report_json(states: &[State]) -> Value {
@@ -111,6 +112,87 @@ fn an_excluded_host_is_reported_although_another_server_responds() {
         status.outage().unwrap().command.as_deref(),
         Some("svcnet etcd rejoin")
     );
+}
+
+/// Groups the findings on s3, whose member the others report as failed, and whose service is down.
+fn group_with_server(own: Value, failure: Failure, text: &str) -> Vec<Finding> {
+    let others = Response::Report(parse(report_json(&[Healthy, Healthy, Unreachable])));
+    let mut findings = EtcdStatus::of(others, Ok(Some(parse(own)))).findings(true);
+    findings.push(Finding::of_node(Id::AgentDown, "s3", text).detail(Detail::Service(failure)));
+    crate::causes::group(&mut findings, &svcnet_why::Cluster::default(), Some("s3"));
+    findings
+}
+
+fn roots(findings: &[Finding]) -> Vec<Id> {
+    let roots = findings.iter().filter(|finding| finding.caused_by.is_none());
+    roots.map(|finding| finding.id).collect()
+}
+
+#[test]
+fn a_server_that_refuses_to_start_explains_its_service_and_its_member() {
+    for (own, error, cause) in [
+        (
+            json!({"reporter": "s3", "exclusion": "its member was removed"}),
+            "this server is excluded from etcd, because its member was removed",
+            Id::EtcdServerExcluded,
+        ),
+        (
+            json!({"reporter": "s3", "isRestored": true}),
+            "this server was restored from a backup of a cluster with several servers",
+            Id::EtcdServerRestored,
+        ),
+    ] {
+        let crash = format!("svcnet-server is crashing (last error: {error})");
+        for (failure, text) in [
+            (Failure::Crashing, crash.as_str()),
+            (Failure::NotListening, "svcnet-server does not accept connections"),
+        ] {
+            let findings = group_with_server(own.clone(), failure, text);
+            assert_eq!(roots(&findings), [cause], "{text}");
+
+            let causes = crate::causes::Causes::of(&findings).to_string();
+            assert!(causes.contains("    -> [AgentDown] s3: "), "{causes}");
+            assert!(causes.contains("svcnet etcd remove s3"), "{causes}");
+        }
+    }
+}
+
+#[test]
+fn the_member_of_an_excluded_server_must_be_removed_instead_of_started() {
+    let headline = |excluded: &str, states: &[State]| {
+        let own = parse(json!({"reporter": excluded, "exclusion": "its member was removed"}));
+        let others = Response::Report(parse(report_json(states)));
+        Headline(&EtcdStatus::of(others, Ok(Some(own)))).to_string()
+    };
+
+    let text = headline("s3", &[Healthy, Healthy, Unreachable]);
+    assert!(
+        text.contains("remove s3` on another server before s3 rejoins"),
+        "{text}"
+    );
+    assert!(!text.contains("start the server s3"), "{text}");
+
+    let text = headline("s4", &[Healthy, Healthy, Unreachable]);
+    assert!(text.contains("start the server s3"), "{text}");
+
+    let text = headline("s3", &[Leaderless, Unreachable, Unreachable]);
+    assert!(!text.contains("svcnet etcd remove"), "{text}");
+}
+
+#[test]
+fn an_exclusion_hides_no_other_failure_of_the_service() {
+    let own = json!({"reporter": "s3", "exclusion": "its member was removed"});
+    for (failure, text) in [
+        (
+            Failure::Crashing,
+            "svcnet-server is crashing (last error: permission denied)",
+        ),
+        (Failure::Stopped, "svcnet-server is stopped"),
+        (Failure::Hung, "svcnet-server is running, but does not respond"),
+    ] {
+        let findings = group_with_server(own.clone(), failure, text);
+        assert!(roots(&findings).contains(&Id::AgentDown), "{text}");
+    }
 }
 
 #[tokio::test]
