@@ -199,6 +199,7 @@ impl EtcdStatus {
     }
 
     /// If the others still list a server that cannot start, it can rejoin only after they have removed it.
+    /// The member with its name may also be that of a replacement, which this host cannot tell.
     fn advise_removal(&mut self) {
         let refusal = self
             .findings
@@ -211,10 +212,13 @@ impl EtcdStatus {
         for finding in &mut self.findings {
             let is_its_member = finding.id == Id::EtcdMemberFailed && finding.node.as_ref() == Some(&name);
             let text = finding.text_without_remedy().to_string();
-            // Without a quorum, the finding has no remedy, and the member cannot be removed.
-            if is_its_member && text != finding.text {
-                let remedy =
-                    format!("run `svcnet etcd remove {name}` on another server before {name} rejoins");
+            // Without a quorum, the finding has no remedy, and the member cannot be removed. The remedy for
+            // a crash already depends on the quorum and on etcd's message.
+            if is_its_member && text != finding.text && finding.detail != Detail::CrashingMember {
+                let remedy = format!(
+                    "if another host has replaced this one as {name}, check that host. Otherwise, run \
+                     `svcnet etcd remove {name}` on another server before this one rejoins"
+                );
                 *finding = Finding {
                     text,
                     ..finding.clone()
@@ -325,6 +329,7 @@ fn problem_finding(problem: &Problem, report: &Report) -> Finding {
         Problem::MemberFailed { name, reason } if *name == report.reporter && is_timeout(reason) => {
             Detail::HungMember
         }
+        Problem::Crashing { .. } => Detail::CrashingMember,
         _ => Detail::None,
     };
     let finding = Finding {

@@ -84,6 +84,8 @@ pub(crate) enum Detail {
     SilentHost,
     /// A member of etcd accepts connections from its own host, but does not respond.
     HungMember,
+    /// A member of etcd whose server has reported that it crashes at every start.
+    CrashingMember,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,7 +9,7 @@ use svcnet_model::types::{ObjectKey, Pod};
 use svcnet_why::{Cluster, findings};
 
 use crate::catalogue::FindingId as Id;
-use crate::finding::{Detail, Finding};
+use crate::finding::{Detail, Finding, ObjectRef};
 use crate::host_health::DiskUse;
 use crate::{abbreviated_list, count};
 
@@ -288,5 +288,29 @@ pub(super) fn finding(cause: &Finding, pods: &[&Pod]) -> Finding {
             ));
         }
     }
-    Finding::new(Id::PodsDisrupted, cause.object.clone(), parts.join(", "))
+
+    let object = match &cause.node {
+        // The object of such a cause is the member of etcd.
+        Some(node) if cause.prevents_server_start() => ObjectRef::new("Node", node),
+        _ => cause.object.clone(),
+    };
+    Finding::new(Id::PodsDisrupted, object, parts.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pods_of_an_excluded_server_are_reported_for_its_node() {
+        let member = ObjectRef::new("EtcdMember", "s3");
+        let cause = Finding {
+            node: Some("s3".to_string()),
+            ..Finding::new(Id::EtcdServerExcluded, member, "excluded")
+        };
+
+        let disrupted = finding(&cause, &[&Pod::default()]);
+        assert_eq!(disrupted.object.to_string(), "Node/s3");
+        assert_eq!(disrupted.node.as_deref(), Some("s3"));
+    }
 }

@@ -166,10 +166,9 @@ fn the_member_of_an_excluded_server_must_be_removed_instead_of_started() {
     };
 
     let text = headline("s3", &[Healthy, Healthy, Unreachable]);
-    assert!(
-        text.contains("remove s3` on another server before s3 rejoins"),
-        "{text}"
-    );
+    let remedy = "if another host has replaced this one as s3, check that host. Otherwise, run `svcnet etcd \
+                  remove s3` on another server";
+    assert!(text.contains(remedy), "{text}");
     assert!(!text.contains("start the server s3"), "{text}");
 
     let text = headline("s4", &[Healthy, Healthy, Unreachable]);
@@ -177,6 +176,30 @@ fn the_member_of_an_excluded_server_must_be_removed_instead_of_started() {
 
     let text = headline("s3", &[Leaderless, Unreachable, Unreachable]);
     assert!(!text.contains("svcnet etcd remove"), "{text}");
+}
+
+#[test]
+fn an_exclusion_does_not_replace_the_remedy_for_a_crash() {
+    for (states, crash, remedy) in [
+        (
+            [Healthy, Healthy, Unreachable],
+            "no space left on device",
+            "correct that on s3",
+        ),
+        (
+            [Leaderless, Unreachable, Unreachable],
+            "panic",
+            "start the other servers",
+        ),
+    ] {
+        let mut others = report_json(&states);
+        others["members"][2]["crash"] = json!(crash);
+        let own = parse(json!({"reporter": "s3", "exclusion": "its member was removed"}));
+        let text = Headline(&EtcdStatus::of(Response::Report(parse(others)), Ok(Some(own)))).to_string();
+
+        assert!(text.contains(remedy), "{text}");
+        assert!(!text.contains("svcnet etcd remove"), "{text}");
+    }
 }
 
 #[test]
