@@ -7,6 +7,8 @@ mod routing;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,9 @@ use svcnet_why::underlay::Overlap;
 pub(crate) const HOST: &str = "/inspect/host";
 /// The maximum number of pods to inspect. Each needs a thread that enters its network namespace.
 pub(crate) const PODS_MAX: usize = 256;
+/// A pod's interface is briefly down while it is created or deleted. The agent also repairs one within this
+/// time.
+const LINK_DOWN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -199,12 +204,70 @@ fn pods(leases: &[Lease], requested: &BTreeSet<String>) -> BTreeMap<String, PodS
         }
     }
 
-    leases_by_pod
-        .into_iter()
-        .take(PODS_MAX)
-        .filter_map(|(name, lease)| {
-            let state = PodState::read(&lease.netns, lease.attachment.ifname())?;
-            Some((name, state))
-        })
-        .collect()
+    let read = |name: &str| {
+        let lease = leases_by_pod.get(name)?;
+        PodState::read(&lease.netns, lease.attachment.ifname())
+    };
+    let names = leases_by_pod.keys().take(PODS_MAX).cloned();
+    read_settled(names, read, || thread::sleep(LINK_DOWN_GRACE))
+}
+
+/// Reads the pods. If the interface of some is down, waits once, and reads those again.
+fn read_settled(
+    names: impl Iterator<Item = String>,
+    read: impl Fn(&str) -> Option<PodState>,
+    wait: impl FnOnce(),
+) -> BTreeMap<String, PodState> {
+    let entry = |name: String| read(&name).map(|state| (name, state));
+    let (down, mut states): (BTreeMap<_, _>, BTreeMap<_, _>) = names
+        .filter_map(entry)
+        .partition(|(_, state)| state.link_down.is_some());
+
+    if !down.is_empty() {
+        wait();
+        states.extend(down.into_keys().filter_map(entry));
+    }
+    states
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn only_an_interface_that_stays_down_is_reported() {
+        let has_waited = Cell::new(false);
+        let read = |name: &str| {
+            let is_down = match name {
+                "running" => false,
+                "starting" => !has_waited.get(),
+                "deleted" if has_waited.get() => return None,
+                _ => true,
+            };
+            Some(PodState {
+                link_down: is_down.then(|| "eth0".to_string()),
+                ..PodState::default()
+            })
+        };
+
+        let names = ["broken", "deleted", "running", "starting"].map(String::from);
+        let states = read_settled(names.into_iter(), read, || has_waited.set(true));
+        let are_down: Vec<_> = states
+            .iter()
+            .map(|(name, state)| (name.as_str(), state.link_down.is_some()))
+            .collect();
+        assert_eq!(
+            are_down,
+            [("broken", true), ("running", false), ("starting", false)]
+        );
+    }
+
+    #[test]
+    fn healthy_pods_cause_no_delay() {
+        let names = std::iter::once("running".to_string());
+        let states = read_settled(names, |_| Some(PodState::default()), || panic!("it waited"));
+        assert_eq!(states.len(), 1);
+    }
 }
