@@ -28,8 +28,7 @@ use svcnet_why::underlay::Overlap;
 pub(crate) const HOST: &str = "/inspect/host";
 /// The maximum number of pods to inspect. Each needs a thread that enters its network namespace.
 pub(crate) const PODS_MAX: usize = 256;
-/// A pod's interface is briefly down while it is created or deleted. The agent also repairs one within this
-/// time.
+/// A pod's interface is briefly down while it is created or deleted.
 const LINK_DOWN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
