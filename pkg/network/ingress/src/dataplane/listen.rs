@@ -2,6 +2,8 @@
 
 mod http2;
 mod request_body;
+#[cfg(test)]
+mod tests;
 mod write_batch;
 
 use std::io;
@@ -312,6 +314,8 @@ impl Worker {
         let close_idle = self.shared.close_idle.clone();
 
         let is_http2 = tokio::select! {
+            // A connection whose request has arrived is not idle.
+            biased;
             is_http2 = timeout(HEAD_TIMEOUT, stream.is_http2()) => is_http2??,
             () = close_idle.cancelled() => return Ok(()),
         };
